@@ -12,13 +12,20 @@ const TERM_SHIFT: u32 = 32;
 
 /// Returns the capacity if autopilot knows it, without the machines that are unsafe to terminate.
 pub(crate) fn current(host: &dyn Host, autopilot: &Autopilot) -> Option<Capacity> {
-    let capacity = autopilot.capacity()?;
+    Some(for_clients(&*autopilot.capacity()?, host, autopilot))
+}
+
+pub(crate) fn for_clients(
+    capacity: &autopilot::capacity::Capacity,
+    host: &dyn Host,
+    autopilot: &Autopilot,
+) -> Capacity {
     let terminable = capacity.terminable.iter().filter(|server| host.may_terminate(autopilot, server));
-    Some(Capacity {
+    Capacity {
         wanted: capacity.wanted,
         missing: capacity.missing.iter().map(Into::into).collect(),
         terminable: terminable.map(Into::into).collect(),
-    })
+    }
 }
 
 /// The capacity that was served last, and its index.

@@ -65,7 +65,7 @@ pub struct Capacity {
     pub wanted: usize,
     /// One entry for each machine to start.
     pub missing: Vec<MissingServer>,
-    /// The machines that can be terminated.
+    /// The machines that can be terminated, now and for [`Capacity::LISTING_LASTS`].
     pub terminable: Vec<TerminableServer>,
     /// The former members that may return, because only silence or a recovery has removed them.
     pub removed: Vec<Machine>,
@@ -101,6 +101,11 @@ pub enum TerminationCause {
     Surplus,
 }
 
+impl Capacity {
+    /// How long after its last listing a machine may still be terminated. Until then, autopilot does not rely on its server.
+    pub const LISTING_LASTS: Duration = Duration::from_secs(15 * 60);
+}
+
 impl TerminationCause {
     /// Returns a stable code.
     #[must_use]
@@ -122,4 +127,11 @@ pub struct Machine {
     pub name: Arc<str>,
     /// Its Raft address.
     pub address: ServerAddress,
+}
+
+impl Machine {
+    /// Returns whether an autoscaler that looks for this machine may find the one with this name and address.
+    pub(crate) fn may_be(&self, name: &str, address: &ServerAddress) -> bool {
+        *self.name == *name || (self.address == *address && !address.as_str().is_empty())
+    }
 }

@@ -9,7 +9,7 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{AuditEntry, History, MemoryEntries, Overrides, Roster};
+use super::{AuditEntry, History, Listings, MemoryEntries, Overrides, Roster};
 
 /// Autopilot state that survives a failover: health history, rate limit usage, removed servers, operator overrides,
 /// the promotion policy's own state and the end of the audit log.
@@ -46,6 +46,8 @@ pub(crate) struct StoredHistory {
     pub(crate) promoter: MemoryEntries,
     #[serde(default, skip_serializing_if = "Roster::is_empty")]
     pub(crate) roster: Roster,
+    #[serde(default, skip_serializing_if = "Listings::is_empty")]
+    pub(crate) listings: Listings,
     /// The cluster id, if a recovery has produced it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recovered_as: Option<u64>,

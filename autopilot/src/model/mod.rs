@@ -67,7 +67,7 @@ pub use report::{
 pub use request_error::{
     AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError,
 };
-pub(crate) use roster::{Phase, Roster, RosterEntry, Slot, UniqueWrites};
+pub(crate) use roster::{Listing, Listings, Phase, Roster, RosterEntry, Slot, UniqueWrites};
 pub use server::{KnownServer, Metadata, NodeStatus, NodeType, RaftState, ServerStats, Witnesses};
 pub(crate) use state::candidate_order;
 pub use state::{ServerState, State, server_order};

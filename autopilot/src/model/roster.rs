@@ -19,13 +19,44 @@ impl Roster {
     }
 
     /// Returns what the next leader must know at once, and could not find out for itself.
-    pub(crate) fn marks(&self) -> Vec<(ServerId, Option<UniqueWrites>, bool)> {
-        let marked = self.0.iter().filter(|(_, it)| it.unique_writes.is_some() || it.is_succeeded);
-        marked.map(|(id, it)| (id.clone(), it.unique_writes, it.is_succeeded)).collect()
+    pub(crate) fn marks(&self) -> Vec<(ServerId, Option<UniqueWrites>, bool, bool)> {
+        let marked =
+            self.0.iter().filter(|(_, it)| it.unique_writes.is_some() || it.is_succeeded || it.is_reused);
+        marked.map(|(id, it)| (id.clone(), it.unique_writes, it.is_succeeded, it.is_reused)).collect()
     }
 
     pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut Time> {
-        self.0.values_mut().flat_map(|it| [&mut it.since].into_iter().chain(&mut it.absent_since))
+        self.0
+            .values_mut()
+            .flat_map(|it| [&mut it.since].into_iter().chain(&mut it.absent_since).chain(&mut it.missing_at))
+    }
+}
+
+/// The machines that are listed for termination, or were recently. It is stored in the ledger, and outlasts membership.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Listings(pub(crate) BTreeMap<ServerId, Listing>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    pub(crate) machine: Machine,
+    /// When a leader first did not list it. A ledger that is rarely stored could not keep the time of the last listing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ended_at: Option<Time>,
+}
+
+impl Listings {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns each server, and whether it is still listed.
+    pub(crate) fn marks(&self) -> Vec<(ServerId, bool)> {
+        self.0.iter().map(|(id, it)| (id.clone(), it.ended_at.is_none())).collect()
+    }
+
+    pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut Time> {
+        self.0.values_mut().filter_map(|it| it.ended_at.as_mut())
     }
 }
 
@@ -54,6 +85,12 @@ pub(crate) struct RosterEntry {
     /// With a slot: whether a machine was asked for in its place, and none has come. Without: whether that cost it the slot.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) was_missing: bool,
+    /// When a machine was last asked for in its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) missing_at: Option<Time>,
+    /// Whether another server has had its name or address since it last ran.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) is_reused: bool,
     /// Whether its stop was approved, and it has not returned since.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) is_stop_approved: bool,

@@ -106,7 +106,8 @@ pub trait Promoter: Send + Sync + 'static {
     }
 
     /// Returns the server's failure domain, such as a zone or a rack. Default: unknown. Every round calls this for
-    /// every server, so the name is borrowed from the server's metadata or from the promoter.
+    /// every server, so the name is borrowed from the server's metadata or from the promoter. If it is the value of a
+    /// metadata key, the advice about [machines](crate::capacity::Capacity) keeps the domains spread.
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
         self.wrapped()?.failure_domain(server)
     }

@@ -18,7 +18,7 @@ impl Fleet {
         self
     }
 
-    async fn state_size(&self, servers: usize) {
+    pub(super) async fn state_size(&self, servers: usize) {
         self.application.set_capacity(CapacityConfig::default().with_wanted_servers(servers));
         sleep_secs(3).await;
     }
@@ -120,7 +120,9 @@ async fn surplus_voter_needs_no_replacement() {
     let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
     fleet.kill("n3", 4).await;
     fleet.add("n4", 60).await;
-    fleet.revive("n3", 40).await;
+    fleet.revive("n3", 10).await;
+    fleet.autopilot.uncordon("n3").await.unwrap();
+    sleep_secs(30).await;
     assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("size 3", 4));
     assert!(fleet.finding("surplus-voters").contains("`autopilot leave` on n3"));
     fleet.kill("n2", 50).await;

@@ -3,6 +3,7 @@
 mod capacity;
 mod departures;
 mod failed_voters;
+mod listings;
 mod silence;
 mod unique_writes;
 

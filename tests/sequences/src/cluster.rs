@@ -162,6 +162,8 @@ pub trait Cluster: Sized {
     fn wait(&mut self, time: Duration);
     /// Starts a server, with its data if it has run before.
     fn start(&mut self, id: &ServerId, address: &ServerAddress);
+    /// Names a server before it first starts. Its name is otherwise its id.
+    fn set_name(&mut self, id: &ServerId, name: &str);
     /// Stops a server without notice.
     fn stop(&mut self, id: &ServerId);
     /// Moves leadership without asking autopilot. The ledger cannot be read for this long.

@@ -23,6 +23,8 @@ pub enum Gap {
 pub enum Event {
     /// From now on, a scaler starts and terminates the machines that the cluster lists.
     Scale(Size, Boot),
+    /// The stated size falls to the number of voters, and the scaler reads the result.
+    Shrink,
     /// The server reports that only it has some writes, and is then stopped.
     LastCopy(Name),
     /// If its stop is approved, the server returns after it could be missing.

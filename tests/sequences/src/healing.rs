@@ -407,7 +407,11 @@ impl Healing {
             None
         } else if votes {
             Some(Duration::ZERO)
-        } else if has(Bar::Cordon) || judge.may_be_barred.contains(id) || record.stops >= FLAP_LIMIT {
+        } else if has(Bar::Cordon)
+            || judge.may_be_barred.contains(id)
+            || judge.listed.contains(id)
+            || record.stops >= FLAP_LIMIT
+        {
             None
         } else {
             let since = judge.running.get(id);

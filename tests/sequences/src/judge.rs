@@ -11,7 +11,7 @@ use autopilot::{Overrides, Reason, ServerId};
 use crate::cluster::{Reply, Report, Shape};
 
 /// How long the reported tolerance may ignore a failure.
-const DETECTION: Duration = Duration::from_secs(6);
+pub(crate) const DETECTION: Duration = Duration::from_secs(6);
 /// How long a standby must have been a running member to count as ready.
 const READY_AFTER: Duration = Duration::from_secs(10);
 
@@ -43,6 +43,8 @@ pub(crate) struct Judge {
     pub(crate) bars: BTreeMap<(ServerId, Bar), Duration>,
     /// The servers that may be cordoned or drained, although no response promises it.
     pub(crate) may_be_barred: BTreeSet<ServerId>,
+    /// The servers that were listed for termination. Autopilot need not give them a vote, nor count on theirs.
+    pub(crate) listed: BTreeSet<ServerId>,
     /// The servers whose removal was acknowledged.
     pub(crate) removed: BTreeSet<ServerId>,
     /// The servers whose owners know that they may not be members.
@@ -64,6 +66,7 @@ impl Judge {
             configuration: Configuration::new(members),
             bars: BTreeMap::new(),
             may_be_barred: BTreeSet::new(),
+            listed: BTreeSet::new(),
             removed: BTreeSet::new(),
             told: BTreeSet::new(),
             stops: Vec::new(),
@@ -229,6 +232,7 @@ impl Judge {
         let is_ready = |(id, since): &(&ServerId, &Duration)| {
             let is_eligible = self.bar(id).is_none() && barred.iter().all(|(other, _)| other != *id);
             is_eligible
+                && !self.listed.contains(*id)
                 && !self.configuration.is_voter(id)
                 && self.configuration.server(id).is_some()
                 && **since + READY_AFTER <= began

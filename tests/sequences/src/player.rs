@@ -55,6 +55,8 @@ struct Script {
     approved_stops: BTreeMap<ServerId, Duration>,
     /// When the last reboot, pause or window ends.
     busy_until: Duration,
+    /// When the last event ended, with its reboot, pause or window.
+    eventful_until: Duration,
     /// Whether the current event has changed anything.
     has_effect: bool,
     /// Whether responses and changes are printed.
@@ -74,6 +76,7 @@ impl<C: Cluster> Player<C> {
             starts: BTreeMap::new(),
             approved_stops: BTreeMap::new(),
             busy_until: Duration::ZERO,
+            eventful_until: Duration::ZERO,
             has_effect: false,
             is_verbose,
         };
@@ -108,7 +111,8 @@ impl<C: Cluster> Player<C> {
                 Shape::Four | Shape::MinQuorum => vec![Event::Join, Event::SafeToStop(server)],
                 _ => Event::requests(server),
             };
-            let scaling = [Event::LastCopy(server), Event::SlowStop(server), Event::Refresh(server)];
+            let scaling =
+                [Event::LastCopy(server), Event::SlowStop(server), Event::Refresh(server), Event::Shrink];
             let scaling = scaling.into_iter().filter(|_| self.script.scaler.is_some());
             for event in Event::incidents(server).into_iter().chain(requests).chain(scaling) {
                 if self.is_possible(event) && !events.contains(&event) {
@@ -140,6 +144,11 @@ impl<C: Cluster> Player<C> {
             Event::Move(name) => {
                 !runs(name) && scaler.iter().all(|it| !it.terminated.contains(&ServerId::from(name)))
             }
+            // It tells the cluster that the machine stays.
+            Event::Uncordon(name) => {
+                scaler.iter().all(|it| !it.terminating.contains_key(&ServerId::from(name)))
+            }
+            Event::Shrink => scaler.iter().any(|it| it.config.wanted_servers > Some(judge.target)),
             Event::LowerTarget => shape.has_target() && judge.target > 1,
             Event::RaiseTarget => shape.has_target(),
             _ => true,
@@ -174,6 +183,7 @@ impl<C: Cluster> Player<C> {
             Event::SlowLedger => self.change_leader(LEDGER_DELAY)?,
             Event::RaiseTarget => self.set_target(self.script.judge.target + 2),
             Event::LowerTarget => self.set_target(self.script.judge.target - 2),
+            Event::Shrink => self.shrink()?,
             _ => {
                 if let Some(request) = self.prepare(event) {
                     self.request(&request)?;
@@ -183,6 +193,7 @@ impl<C: Cluster> Player<C> {
         if !self.script.has_effect {
             self.script.involved = involved;
         }
+        self.script.eventful_until = self.script.busy_until.max(self.now());
         self.observe().map(|()| self.script.has_effect)
     }
 

@@ -6,14 +6,18 @@ use std::time::Duration;
 use autopilot::ServerId;
 use autopilot::capacity::{CapacityConfig, MissingServer};
 
-use crate::cluster::{NAMES, Report, Shape, tags};
+use crate::cluster::{NAMES, Report, Shape, number, tags};
 use crate::event::Name;
-use crate::judge::{Judge, Verdict};
+use crate::judge::{DETECTION, Judge, Verdict};
 
 /// Between a short and a long reboot. The default would hide what happens afterwards.
 const MISSING_AFTER: Duration = Duration::from_secs(20);
 /// No three events justify more machines.
 const QUOTA: usize = 7;
+/// How long a slow provider needs to terminate a machine. It outlasts two settled events.
+const SLOW_TERMINATION: Duration = Duration::from_secs(120);
+/// After how long the voters must have followed the last event.
+const REACTION: Duration = Duration::from_secs(30);
 
 /// Whether the operator states how many servers there should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,25 +28,33 @@ pub enum Size {
     Unstated,
 }
 
-/// How new machines come up.
+/// How the provider starts and terminates machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Boot {
     /// Before a long reboot ends.
     Quick,
-    /// After it has ended.
+    /// After it has ended. A termination takes two minutes.
     Slow,
     /// Quickly, and never in the requested zone.
     WrongZone,
+    /// Quickly, and with the name of the server that is replaced, unless that is to return.
+    SameName,
+    /// Likewise, with its address.
+    SameAddress,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Scaler {
     pub(crate) config: CapacityConfig,
-    boot: Boot,
+    pub(crate) boot: Boot,
     /// The machines that are not healthy yet, and when each comes up.
     pub(crate) booting: BTreeMap<Name, Duration>,
     started: usize,
+    /// The servers whose machines were listed, and when the provider stops each that it has not stopped yet.
     pub(crate) terminated: BTreeSet<ServerId>,
+    pub(crate) terminating: BTreeMap<ServerId, Duration>,
+    /// For each server that has the name or address of another, the one that had it first.
+    pub(crate) predecessors: BTreeMap<ServerId, ServerId>,
     /// The servers with writes that the cluster lacks.
     pub(crate) last_copies: BTreeSet<ServerId>,
     /// When each server last ran, and those that have been down for long enough to be missing.
@@ -62,6 +74,8 @@ impl Scaler {
             booting: BTreeMap::new(),
             started: 0,
             terminated: BTreeSet::new(),
+            terminating: BTreeMap::new(),
+            predecessors: BTreeMap::new(),
             last_copies: BTreeSet::new(),
             ran_at: shape.members().into_iter().map(|it| (it.id, Duration::ZERO)).collect(),
             were_missing: BTreeSet::new(),
@@ -98,14 +112,53 @@ impl Scaler {
         Ok(name)
     }
 
-    pub(crate) fn check_termination(&self, id: &ServerId, judge: &Judge) -> Verdict {
-        let broken = if self.last_copies.contains(id) {
+    /// Has the provider terminate the machine of a listed server.
+    pub(crate) fn terminate(&mut self, id: &ServerId, judge: &Judge) -> Verdict {
+        self.check_listing(id, judge)?;
+        let delay = if self.boot == Boot::Slow { SLOW_TERMINATION } else { Duration::ZERO };
+        self.terminating.insert(id.clone(), judge.now + delay);
+        Ok(())
+    }
+
+    /// Checks that the other voters would lose nothing if the terminations ended now, unless one of them has failed.
+    /// `quiet_for` is the time since the last event.
+    pub(crate) fn check_voters(&self, judge: &Judge, quiet_for: Duration) -> Verdict {
+        let voters = judge.configuration.voters().map(|it| &it.id);
+        let (listed, others): (Vec<_>, Vec<_>) = voters.partition(|id| self.terminating.contains_key(id));
+        if listed.is_empty() || !others.iter().all(|id| judge.running.contains_key(id)) {
+            return Ok(());
+        }
+        let quorum = judge.configuration.quorum();
+        let broken = if others.iter().filter(|id| !judge.is_held(id)).count() < quorum {
+            "the quorum"
+        } else if quorum > others.len() / 2 + 1 && quiet_for >= REACTION {
+            "tolerance"
+        } else {
+            return Ok(());
+        };
+        Err(format!("a termination would cost {broken}: {listed:?} vote beside {others:?}"))
+    }
+
+    /// Returns the first server that had the name or address of this one.
+    pub(crate) fn first_on_machine<'a>(&'a self, id: &'a ServerId) -> &'a ServerId {
+        self.predecessors.get(id).unwrap_or(id)
+    }
+
+    fn check_listing(&self, id: &ServerId, judge: &Judge) -> Verdict {
+        let is_successor = |later: &ServerId| {
+            number(later) > number(id) && self.first_on_machine(later) == self.first_on_machine(id)
+        };
+        let seems_to_run = self.ran_at.get(id).is_some_and(|at| judge.now < *at + DETECTION);
+        // The cluster cannot know of a server before it has joined.
+        let broken = if self.ran_at.keys().any(is_successor) {
+            "the name or address of a later server was listed"
+        } else if self.last_copies.contains(id) {
             "the last copy of a write was terminated"
         } else if judge.configuration.is_voter(id) {
             "a voter was terminated"
         } else if self.were_missing.contains(id) {
             return Ok(());
-        } else if self.config.wanted_servers.is_none() || !judge.running.contains_key(id) {
+        } else if self.config.wanted_servers.is_none() || !seems_to_run {
             "a server that was never missing was terminated"
         } else {
             return Ok(());

@@ -121,7 +121,8 @@ impl Search {
         let sizes = |(shape, boot)| {
             [Size::Stated, Size::Unstated].map(|size| (shape, vec![(Gap::AtOnce, Event::Scale(size, boot))]))
         };
-        boots.chain([(Zones, Boot::WrongZone)]).flat_map(sizes).collect()
+        let others = [(Zones, Boot::WrongZone), (Standby, Boot::SameName), (Five, Boot::SameAddress)];
+        boots.chain(others).flat_map(sizes).collect()
     }
 }
 

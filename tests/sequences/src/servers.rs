@@ -58,6 +58,7 @@ pub struct Servers<const THROUGH_FOLLOWER: bool = false> {
 struct Shared {
     promoter: Arc<TestPromoter>,
     statements: Statements,
+    names: BTreeMap<ServerId, Arc<str>>,
     ledger_readable_at: Instant,
 }
 
@@ -105,6 +106,7 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
         let shared = Shared {
             promoter: Arc::new(promoter),
             statements: Statements::default(),
+            names: BTreeMap::new(),
             ledger_readable_at: started_at,
         };
         let mut this = Self {
@@ -159,6 +161,10 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
             server.await.expect("the server starts")
         });
         self.running.insert(id.clone(), server);
+    }
+
+    fn set_name(&mut self, id: &ServerId, name: &str) {
+        self.shared.lock().names.insert(id.clone(), name.into());
     }
 
     fn stop(&mut self, id: &ServerId) {
@@ -326,7 +332,13 @@ impl ApplicationIntegration for Application {
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
-        self.inner.known_servers().await
+        let mut servers = self.inner.known_servers().await?;
+        for server in &mut servers {
+            if let Some(name) = self.shared.lock().names.get(&server.id) {
+                server.name = Arc::clone(name);
+            }
+        }
+        Ok(servers)
     }
 
     async fn may_readmit(&self, id: &ServerId) -> bool {

@@ -108,6 +108,21 @@ fn machine_in_another_zone_counts() {
 }
 
 #[test]
+fn name_of_a_rebooting_successor_is_not_listed() {
+    play::<Servers>(
+        Standby,
+        &[(AtOnce, Scale(Stated, SameName)), (AtOnce, Crash("n4")), (Expired, LongReboot("n5"))],
+    );
+}
+
+#[test]
+fn standbys_that_are_being_terminated_do_not_make_a_quorum() {
+    let events =
+        [(AtOnce, Scale(Stated, Slow)), (AtOnce, Shrink), (AtOnce, Leave("n2")), (AtOnce, Leave("n3"))];
+    play::<Servers>(Zones, &events);
+}
+
+#[test]
 fn second_step_follows_even_if_the_promoter_no_longer_asks_for_it() {
     play::<Model>(Five, &[(AtOnce, Crash("n5")), (AtOnce, LongReboot("n4")), (Settled, Leave("n1"))]);
 }

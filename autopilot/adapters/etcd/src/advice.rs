@@ -12,11 +12,17 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
     if let Some(server) = server.filter(|_| finding.code == "surplus-voters") {
         finding.text = format!(
             "{} members vote, which is more than wanted, and etcd cannot demote one; run `etcdctl member remove {}` for {}, or \
-             raise --voters",
+             raise --voters and --wanted-servers",
             state.voters.len(),
             server.id,
             server.name
         );
+    }
+    if matches!(finding.code.as_str(), "surplus-servers" | "size-too-small") {
+        finding.text = finding
+            .text
+            .replace("`autopilot leave` on", "`etcdctl member remove` for")
+            .replace("set-config ", "");
     }
     if finding.code == "not-readmitted" {
         finding.text += " as a new learner with an empty data directory, because etcd refuses the data of a removed member";

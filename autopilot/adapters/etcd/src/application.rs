@@ -24,6 +24,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Application {
     pub(crate) cluster: Arc<EtcdCluster>,
     pub(crate) config: Config,
+    pub(crate) wanted_servers: Option<usize>,
     pub(crate) is_active: bool,
     pub(crate) events: mpsc::Sender<Event>,
     /// The ledger that this instance last wrote to etcd.
@@ -44,9 +45,11 @@ impl ApplicationIntegration for Application {
 
     /// etcd takes no new member until the learner has replaced the voter, so none is asked for.
     async fn capacity_config(&self) -> CapacityConfig {
+        let mut config = CapacityConfig::default();
+        config.wanted_servers = self.wanted_servers;
         match self.awaits_learner.load(Ordering::Relaxed) {
-            true => CapacityConfig::default().with_missing_after(Duration::MAX),
-            false => CapacityConfig::default(),
+            true => config.with_missing_after(Duration::MAX),
+            false => config,
         }
     }
 

@@ -34,6 +34,9 @@ pub struct Settings {
     pub intervals: Intervals,
     /// The target number of voters. Further learners stay standbys until a voter has been dead for long enough.
     pub voters: Option<usize>,
+    /// How many members there should be, including learners. Without it, a removed member is missing until another has
+    /// joined, even if the cluster was meant to shrink.
+    pub wanted_servers: Option<usize>,
     /// Names or ids of the preferred leaders, if any.
     pub leaders: Vec<String>,
 }
@@ -43,7 +46,14 @@ impl Default for Settings {
         let mut config = Config::default();
         config.removal.voter_after = Some(Duration::from_secs(300));
         config.removal.nonvoter_after = config.removal.voter_after;
-        Self { act_as: None, config, intervals: Intervals::default(), voters: None, leaders: Vec::new() }
+        Self {
+            act_as: None,
+            config,
+            intervals: Intervals::default(),
+            voters: None,
+            wanted_servers: None,
+            leaders: Vec::new(),
+        }
     }
 }
 
@@ -214,13 +224,14 @@ impl Watcher {
     /// A new run loads the ledger, so changes made by another watcher count toward the rate limits.
     async fn restart(&mut self, term: Term, lease: Option<Number>) -> Autopilot {
         self.end_run().await;
-        let Settings { config, intervals, voters, leaders, .. } = self.settings.clone();
+        let Settings { config, intervals, voters, wanted_servers, leaders, .. } = self.settings.clone();
         let cluster = Arc::clone(&self.cluster);
         let events = self.events.0.clone();
         let is_active = lease.is_some();
         let application = Application {
             cluster,
             config,
+            wanted_servers,
             is_active,
             events,
             stored: None.into(),

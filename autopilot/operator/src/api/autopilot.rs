@@ -497,6 +497,9 @@ pub struct Preview {
     pub warnings: Vec<Reason>,
     /// The names of the servers, by id.
     pub names: BTreeMap<String, String>,
+    /// The machines that would then be asked for and listed.
+    #[serde(default)]
+    pub capacity: super::capacity::Capacity,
 }
 
 /// The response of `GET operator/autopilot/restart`: a fresh observation of one server.

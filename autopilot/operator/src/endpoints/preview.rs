@@ -26,6 +26,7 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     let sets_rules =
         Rules::new(settings.clone(), policy.built_in_rules(), PromoterKind::default()) != Rules::default();
     let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ByRules::custom);
+    let capacity = policy.capacity();
     let (config, rules) = context.host.candidate(settings, policy);
     let promoter = rules
         .clone()
@@ -33,7 +34,9 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
         .or(custom_promoter)
         .map(|promoter| Arc::new(promoter) as Arc<dyn Promoter>);
     let autopilot = context.autopilot()?;
-    let autopilot::plan::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
+    let autopilot::plan::Preview { proposal, state, capacity, .. } =
+        autopilot.preview_with_capacity(config, promoter, capacity).await?;
+    let capacity = crate::capacity::for_clients(&capacity, &*context.host, &autopilot);
 
     let rule_warnings = rules.iter().flat_map(|rules| rules.warnings(&state));
     let mut warnings: Vec<_> = rule_warnings.map(|(code, text)| Reason::new(code, &text)).collect();
@@ -68,6 +71,15 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     let leader = state.leader.map(|id| id.to_string()).unwrap_or_default();
     Ok(Reply::json(
         &request,
-        &Preview { changes, plan: proposal, voters, leader, failure_tolerance: after, warnings, names },
+        &Preview {
+            changes,
+            plan: proposal,
+            voters,
+            leader,
+            failure_tolerance: after,
+            warnings,
+            names,
+            capacity,
+        },
     ))
 }

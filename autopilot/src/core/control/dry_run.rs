@@ -14,8 +14,8 @@ use crate::core::input::reuse::RoundBuffers;
 use crate::core::input::settings::Settings;
 use crate::core::update::progress;
 use crate::model::{
-    Actor, ClusterView, HealthReason, History, Performed, PlannedStep, Reason, ServerStats, State, Step,
-    duration_text,
+    Actor, Capacity, ClusterView, HealthReason, History, Performed, Plan, PlannedStep, Reason, ServerStats,
+    State, Step, duration_text,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -65,11 +65,30 @@ pub struct Preview {
     pub state: State,
     /// The promoter's first fault, after which the prediction is unreliable.
     pub promoter_fault: Option<String>,
+    /// The machines that would be asked for and listed after the last step. Only a running autopilot fills this in.
+    pub capacity: Capacity,
 }
 
 impl Preview {
     pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
-        DryRunPlan::simulate(inputs, evidence, promoter, true)
+        DryRunPlan::simulate(inputs, evidence, promoter, true).0
+    }
+
+    /// Also predicts the capacity, from a copy of the leader's roster.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn with_capacity(
+        (inputs, evidence): (&Inputs, &Evidence),
+        promoter: &dyn Promoter,
+        mut roster: crate::model::Roster,
+        config: crate::model::CapacityConfig,
+    ) -> Self {
+        let (preview, inputs, plan) = DryRunPlan::simulate(inputs, evidence, promoter, true);
+        let (settings, required) = (&Settings::of(&inputs, evidence), &promoter.requirements());
+        let (inputs, state, plan) = (&inputs, &preview.state, &plan);
+        let round =
+            &super::roster::tracked::Tracked { inputs, evidence, settings, state, plan, required, config };
+        roster.update(round);
+        Self { capacity: roster.capacity(round), ..preview }
     }
 
     /// See [`Preview::settle_health`].
@@ -112,15 +131,16 @@ impl DryRunPlan {
 
     #[doc(hidden)]
     pub fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
-        Self::simulate(inputs, evidence, promoter, false).proposal
+        Self::simulate(inputs, evidence, promoter, false).0.proposal
     }
 
+    /// Also returns the inputs and the plan of the last round.
     fn simulate(
         inputs: &Inputs,
         evidence: &Evidence,
         promoter: &dyn Promoter,
         through_transfers: bool,
-    ) -> Preview {
+    ) -> (Preview, Inputs, Plan) {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
         simulated.overrides_mut().paused = None;
         let mut promoter_fault = None;
@@ -190,7 +210,8 @@ impl DryRunPlan {
                 last.tolerance_during = last.tolerance_before.min(last.tolerance_after);
             }
         }
-        Preview { proposal, state: round.state, promoter_fault }
+        let preview = Preview { proposal, state: round.state, promoter_fault, capacity: Capacity::default() };
+        (preview, simulated, round.plan)
     }
 
     /// The steps that need no waiting.

@@ -18,7 +18,7 @@ use crate::core::safety::limits;
 use crate::core::update::{flaps, progress};
 use crate::model::{
     AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, ExportInfo, History, Ledger, LedgerError,
-    MemoryEntries, Overrides, Roster, State, StoredHistory,
+    Listings, MemoryEntries, Overrides, Roster, State, StoredHistory,
 };
 
 /// The creation time on the ledger's own clock, far enough from both ends of the range for any offset.
@@ -83,6 +83,7 @@ impl Ledger {
                 transfers: Vec::new(),
                 promoter: MemoryEntries::default(),
                 roster: Roster::default(),
+                listings: Listings::default(),
                 recovered_as: None,
                 held: BTreeMap::new(),
             },
@@ -127,6 +128,20 @@ impl Ledger {
         roster
     }
 
+    pub(crate) fn with_listings(mut self, listings: &Listings) -> Self {
+        self.stored.listings = listings.clone();
+        self.stored.listings.times_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
+        self
+    }
+
+    pub(crate) fn listings(&self, now: Time, age: Duration) -> Listings {
+        let mut listings = self.stored.listings.clone();
+        // Do this before shifting: a clock that has just started cannot represent earlier times.
+        listings.expire(ORIGIN + age);
+        listings.times_mut().for_each(|at| shift(at, ORIGIN + age, now));
+        listings
+    }
+
     pub(crate) fn with_transfers(mut self, times: &[Time]) -> Self {
         self.stored.transfers = times.to_vec();
         self.stored.transfers.iter_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
@@ -158,6 +173,7 @@ impl Ledger {
                     .collect::<Vec<_>>(),
                 it.stored.roster.0.values().map(|entry| (entry.slot, entry.is_overdue)).collect::<Vec<_>>(),
                 it.stored.roster.marks(),
+                it.stored.listings.marks(),
             )
         };
         // The times in a ledger are relative to its export.

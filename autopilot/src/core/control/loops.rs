@@ -133,6 +133,8 @@ enum Update {
     NotifyAgain,
     /// Store the ledger if that is due.
     Store,
+    /// Run another round if a listing has waited for that.
+    List,
     FinishJointChange,
     PeriodicProbe,
     End,
@@ -260,7 +262,10 @@ impl Sequence {
             }
             Update::Store => {
                 let due = self.mode != Mode::Watch || run.is_ledger_outdated(state);
-                (Update::FinishJointChange, due.then_some(Operation::StoreLedger))
+                (Update::List, due.then_some(Operation::StoreLedger))
+            }
+            Update::List => {
+                (Update::FinishJointChange, run.can_list_more().then_some(Operation::Round(Mode::Watch)))
             }
             Update::FinishJointChange => {
                 let abandoned = conditions.joint_for(state.at) > run.update_interval() / 2;

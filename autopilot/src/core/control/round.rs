@@ -52,6 +52,7 @@ impl Round {
         let config = Settings::of(inputs, evidence);
         let (mut state, mut history) = update(inputs, evidence, &config, &mut promoter, buffers);
         let plan = reconcile(inputs, evidence, &config, &state, &history, &mut promoter);
+        blocked_by::unmark_unwanted(inputs, &config, &mut state, &mut promoter);
         let promotion_at =
             blocked_by::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut promoter);
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
@@ -94,7 +95,7 @@ fn update(
         if let Some(memory) = promoter.remember(&input).filter(|it| *it != evidence.promoter_memory) {
             state.set_promoter_memory(&memory);
             // Eligibility may depend on the memory.
-            state::mark_blocked(inputs, config, &mut state, promoter);
+            state::mark_blocked(inputs, evidence, config, &mut state, promoter);
         }
     }
     flap_exemption::exempt_needed_standbys(inputs, config, &history, &mut state, promoter);

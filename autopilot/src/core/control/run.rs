@@ -25,9 +25,9 @@ use crate::core::safety::probe::Probe;
 use crate::core::update::{progress, returning};
 use crate::model::{
     Action, Capabilities, CapacityConfig, ChosenModes, ClusterError, ClusterView, Config, Finding,
-    HealthReason, History, KnownServer, Latency, MemberReport, MemoryEntries, Modes, NodeStatus, Overrides,
-    Performed, Plan, PlannedStep, Reason, Roster, ServerState, ServerStats, State, Step, Tombstone,
-    VoterFloor, Witnesses,
+    HealthReason, History, KnownServer, Latency, Listings, MemberReport, MemoryEntries, Modes, NodeStatus,
+    Overrides, Performed, Plan, PlannedStep, Reason, Roster, ServerState, ServerStats, State, Step,
+    Tombstone, VoterFloor, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -104,11 +104,16 @@ pub struct Run {
     is_transferring: bool,
     pub(crate) promoter_memory: MemoryEntries,
     pub(crate) roster: Roster,
+    listings: Listings,
+    /// The servers that are not listed yet, because the next leader would not know of it.
+    unstored_listings: Vec<ServerId>,
+    /// Whether the ledger was stored since the last of those was added.
+    are_listings_stored: bool,
     /// Whether the roster's [marks](Roster::marks) have changed since the ledger was stored.
     pub(super) has_unstored_mark: bool,
     recovered_as: Option<u64>,
     /// The application's last valid one, and whether that was its latest response.
-    capacity_config: CapacityConfig,
+    pub(crate) capacity_config: CapacityConfig,
     is_capacity_configured: bool,
     roster_findings: Vec<Finding>,
     /// The position in the rotation of calls to removed servers.
@@ -172,6 +177,9 @@ impl Run {
             is_transferring: false,
             promoter_memory: MemoryEntries::default(),
             roster: Roster::default(),
+            listings: Listings::default(),
+            unstored_listings: Vec::new(),
+            are_listings_stored: false,
             has_unstored_mark: false,
             recovered_as: None,
             capacity_config: CapacityConfig::default(),
@@ -487,6 +495,7 @@ impl Run {
             ..evidence
         };
         self.roster.inform(&view.configuration, &mut evidence);
+        self.listings.inform(&view.configuration, &self.roster, requested_at, &mut evidence);
         self.recovered_as = recovered_as(&view.configuration);
         let members =
             view.configuration.servers().iter().map(|it| &it.id).filter(|_| config.health.witnesses > 0);

@@ -56,6 +56,9 @@ pub struct Evidence {
     /// The non-voters that lost their vote while they were down, and have not been stable since.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) demoted: BTreeSet<ServerId>,
+    /// The members whose machines an autoscaler may terminate, and until when.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) listed: BTreeMap<ServerId, Time>,
     #[serde(skip_serializing_if = "ChosenModes::is_empty")]
     pub(crate) modes: ChosenModes,
 }

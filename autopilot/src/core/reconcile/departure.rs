@@ -79,6 +79,7 @@ pub(crate) fn next_step(
 pub(super) fn is_ready(inputs: &Inputs, safety: &Safety<'_>, server: &ServerState) -> bool {
     !server.is_voter()
         && !inputs.overrides().is_blocked(&server.id, inputs.now)
+        && !safety.evidence.listed.contains_key(&server.id)
         && safety.check_early_promotion(server).is_ok()
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn wanted_without(
         if let Some(leader) = state.voters.first().cloned() {
             what_if::set_leader(&mut state, &leader);
         }
-        mark_blocked(inputs, config, &mut state, promoter);
+        mark_blocked(inputs, safety.evidence, config, &mut state, promoter);
         for promotion in promoter.changes(&inputs.promoter_input(config, &state)).promotions {
             let is_promotable =
                 state.server(&promotion.server).is_some_and(|it| it.is_promotable(inputs.now));

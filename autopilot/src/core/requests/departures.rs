@@ -11,6 +11,7 @@ use crate::core::reconcile::departure::{self, Departure};
 use crate::core::reconcile::leave;
 use crate::core::safety::checklist::Origin;
 use crate::core::safety::gate::{Permit, Purpose};
+use crate::core::safety::listed;
 use crate::core::safety::safe_to_stop::safe_to_stop;
 use crate::model::{
     Change, EventKind, LeaveResponse, Overrides, Reason, RemoveServerError, ServerState, Step, StopResponse,
@@ -19,7 +20,7 @@ use crate::model::{
 impl Handler<'_, '_> {
     pub(super) fn remove_server(&mut self, id: &ServerId) -> Flow<Result<(), RemoveServerError>> {
         self.observe()?;
-        let Leader { now, state, .. } = *self.leader;
+        let Leader { now, evidence, state, .. } = *self.leader;
         self.check(Origin::RemoveServer)?;
         let Some(server) = state.server(id) else {
             return Ok(if self.make_removal_final(id)? {
@@ -33,8 +34,9 @@ impl Handler<'_, '_> {
             return Ok(Err(self.refuse_removal(id, reason)));
         }
         // Unlike a leave, this moves no vote for a server that the quorum needs, nor where the application moves them all.
+        let overrides = listed::with_holds(self.leader.overrides, evidence, state, id);
         let is_spare = state.voters.len() > 1
-            && Purpose::Removal(id.clone()).check(state, self.leader.overrides, None, now).is_ok();
+            && Purpose::Removal(id.clone()).check(state, &overrides, None, now).is_ok();
         if is_spare && self.leader.run.may_write() && !self.caller.is_forced {
             self.make_room(id, Departure::Removal)?;
         }
@@ -142,9 +144,10 @@ impl Handler<'_, '_> {
     pub(super) fn safe_to_stop(&mut self, id: &ServerId) -> Flow<StopResponse> {
         self.observe()?;
         self.check_ledger(Origin::Stop)?;
-        let Leader { now, inputs, state, .. } = *self.leader;
+        let Leader { now, inputs, evidence, state, .. } = *self.leader;
         self.check_known(id)?;
-        let mut response = safe_to_stop(state, self.leader.overrides, id, now);
+        let overrides = listed::with_holds(self.leader.overrides, evidence, state, id).into_owned();
+        let mut response = safe_to_stop(state, &overrides, id, now);
         let mut is_unheard = false;
         if let Some(member) = state.server(id) {
             is_unheard = member.contact() >= Contact::Late;
@@ -155,7 +158,7 @@ impl Handler<'_, '_> {
                 && (may_vote || inputs.known.has_incarnation(id))
                 && let Some(probe) = self.probe(&Purpose::Stop(id.clone()))?
             {
-                response = probe.safe_to_stop(state, self.leader.overrides, id, now);
+                response = probe.safe_to_stop(state, &overrides, id, now);
                 if probe.wrote_noop() {
                     is_unheard = !probe.replicates(id);
                 }

@@ -23,7 +23,10 @@ impl Handler<'_, '_> {
                 return Err(ClusterError::Unsupported { what: "transfer leadership" }.into());
             }
         }
-        Ok(self.leader.overrides.apply(request.clone(), &self.caller.by, now).map(|has_changed| {
+        Ok(self.leader.overrides.apply(request.clone(), &self.caller.by, now).map(|mut has_changed| {
+            if let OverrideRequest::Uncordon { server } = request {
+                has_changed |= self.leader.run.withdraw_listings(server);
+            }
             if has_changed {
                 self.report(
                     request.event(),

@@ -20,8 +20,8 @@
 use raft_types::Time;
 
 use super::checklist::{Check, Origin};
-use super::limits;
 use super::tolerance::VoterSet;
+use super::{limits, listed};
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
@@ -162,6 +162,9 @@ impl<'a> Safety<'a> {
         if !self.capabilities.atomic || !self.capabilities.demotion {
             return Err(Reason::Unsupported { what: String::from("change two members in one step") });
         }
+        if let Some(until) = self.evidence.listed.get(&incoming.id).filter(|_| outgoing.health.healthy) {
+            return Err(Reason::StopHold { server: incoming.id.clone(), left: until.since(self.now) });
+        }
         self.naming_holds(outgoing, |held| {
             quorum_after(self.voters, self.counted_without(outgoing) + held + 1)
         })?;
@@ -209,9 +212,18 @@ impl<'a> Safety<'a> {
     /// Returns how many voters count for a step that takes this one's vote: with it, and without it.
     fn counted(&self, outgoing: &ServerState) -> (usize, usize) {
         let is_held = self.overrides.is_held(&outgoing.id, self.now);
-        let all = self.reliable_voters + if outgoing.health.healthy { 0 } else { self.unready_voters };
+        let all = match outgoing.health.healthy {
+            true => self.reliable_voters.saturating_sub(self.listed_beside(outgoing)),
+            false => self.reliable_voters + self.unready_voters,
+        };
         let counts = self.is_reliable(outgoing) || (outgoing.is_unready_voter() && !is_held);
         (all, all.saturating_sub(usize::from(counts)))
+    }
+
+    /// Returns how many of the other reliable voters are listed for termination.
+    fn listed_beside(&self, outgoing: &ServerState) -> usize {
+        let listed = self.evidence.listed.keys().filter_map(|id| self.state.server(id));
+        listed.filter(|it| it.id != outgoing.id && self.is_reliable(it)).count()
     }
 
     pub(crate) fn counted_without(&self, outgoing: &ServerState) -> usize {
@@ -244,8 +256,9 @@ impl<'a> Safety<'a> {
         let is_other = |id: &&_| {
             **id != outgoing.id && self.state.server(id).is_some_and(ServerState::is_undoubted_voter)
         };
+        let overrides = listed::with_holds(self.overrides, self.evidence, self.state, &outgoing.id);
         let mut holds: Vec<_> =
-            self.overrides.stop_holds(self.overrides.leaving.keys().filter(is_other), self.now).collect();
+            overrides.stop_holds(overrides.leaving.keys().filter(is_other), self.now).collect();
         Err(if check(holds.len()).is_ok() { holds.swap_remove(0) } else { reason })
     }
 

@@ -5,9 +5,12 @@
 //! The application's liveness reports may be wrong, so the gate relies on a [`Probe`]. If the engine cannot write a no-op,
 //! the checks for a live server trust those reports instead.
 
+use std::borrow::Cow;
+
 use raft_types::{LogIndex, ServerId, Time};
 
 use super::checklist::Origin;
+use super::listed;
 use super::probe::Probe;
 use crate::core::input::contact::{Contact, may_be_running};
 use crate::core::input::evidence::Evidence;
@@ -52,7 +55,7 @@ pub(crate) struct Gate<'a> {
     pub(crate) now: Time,
     pub(crate) state: &'a State,
     pub(crate) overrides: &'a Overrides,
-    /// What the state was computed from. Only the assertions need it, and a user's own driver does not pass it.
+    /// What the state was computed from. A user's own driver does not pass it, and only performs steps that a round has checked.
     pub(crate) round: Option<(&'a Inputs, &'a Evidence)>,
 }
 
@@ -65,7 +68,11 @@ impl Gate<'_> {
         reason: Reason,
         probe: Option<&Probe>,
     ) -> Result<Permit, Reason> {
-        Purpose::of(origin, &change).check(self.state, self.overrides, probe, self.now)?;
+        let overrides = match (self.round, change.demoted_or_removed()) {
+            (Some((_, evidence)), Some(id)) => listed::with_holds(self.overrides, evidence, self.state, id),
+            _ => Cow::Borrowed(self.overrides),
+        };
+        Purpose::of(origin, &change).check(self.state, &overrides, probe, self.now)?;
         self.assert_kept(origin, &change, probe);
         Ok(Permit { change, reason, index: self.state.configuration_index })
     }

@@ -143,7 +143,7 @@ fn with_most_links<'a>(links: &BTreeSet<(&'a ServerId, &'a ServerId)>) -> Option
 }
 
 /// Returns how many groups can fail, in this order, while a quorum remains.
-fn tolerated_failures<'a>(
+pub(crate) fn tolerated_failures<'a>(
     mut healthy: usize,
     quorum: usize,
     sizes: impl Iterator<Item = &'a usize>,

@@ -15,6 +15,7 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
 use crate::core::input::settings::Settings;
+use crate::core::safety::listed;
 use crate::core::safety::tolerance::{VoterSet, is_standby};
 use crate::core::safety::voter_count::{self, VoterCount};
 use crate::model::{
@@ -69,7 +70,7 @@ pub(crate) fn build_state(
     let reached = voter_count::reached(inputs, &state);
     state.stable_size = inputs.history().stable_size;
     add_reserved_details(&mut state, evidence);
-    let eligible = mark_blocked(inputs, config, &mut state, promoter);
+    let eligible = mark_blocked(inputs, evidence, config, &mut state, promoter);
     returning::mark_stable(inputs, evidence, config, promoter, &mut state);
     describe(inputs, evidence, &mut state, promoter, &mut descriptions);
     state.stable_size =
@@ -99,10 +100,11 @@ fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerSta
     servers.values_mut().map(reset).collect()
 }
 
-/// Marks the servers that the promoter or an operator override bars from voting or leading, so that a promoter wrapped
+/// Marks the servers that the promoter, an operator override or a listing bars from voting or leading, so that a promoter wrapped
 /// in another one can choose among the rest. Returns how many servers may vote.
 pub(crate) fn mark_blocked(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Settings,
     state: &mut State,
     promoter: &mut GuardedPromoter<'_>,
@@ -124,6 +126,7 @@ pub(crate) fn mark_blocked(
     for (id, reason) in ineligible {
         state.servers.entry(id).and_modify(|it| it.blocked_by = Some(BlockedBy { reason, earliest: None }));
     }
+    listed::mark(state, evidence, inputs.now);
     eligible
 }
 

@@ -468,7 +468,21 @@ impl Autopilot {
         config: crate::Config,
         promoter: Option<Arc<dyn crate::Promoter>>,
     ) -> Result<crate::plan::Preview, RequestError> {
-        let settings = Box::new(PreviewSettings { config, promoter });
+        let settings = Box::new(PreviewSettings { capacity: None, config, promoter });
+        self.call(|reply| Command::Preview { settings, reply }).await
+    }
+
+    /// Like [`Autopilot::preview`], with other settings for the capacity too, such as a lower size.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    pub async fn preview_with_capacity(
+        &self,
+        config: crate::Config,
+        promoter: Option<Arc<dyn crate::Promoter>>,
+        capacity: crate::capacity::CapacityConfig,
+    ) -> Result<crate::plan::Preview, RequestError> {
+        let settings = Box::new(PreviewSettings { capacity: Some(capacity), config, promoter });
         self.call(|reply| Command::Preview { settings, reply }).await
     }
 }

@@ -13,6 +13,8 @@ use crate::promoter::Promoter;
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, RequestError>>;
 
 pub(crate) struct PreviewSettings {
+    /// `None` for the current one.
+    pub(crate) capacity: Option<crate::model::CapacityConfig>,
     pub(crate) config: Config,
     /// `None` keeps the current promoter.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,

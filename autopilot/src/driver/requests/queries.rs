@@ -71,7 +71,11 @@ impl Task {
             // Evaluate health as if the new thresholds had long been in force.
             Preview::settle_health_with(&mut inputs, &evidence, &self.sample_views().await);
         }
-        let compute = move |promoter: &dyn Promoter| Preview::decide(&inputs, &evidence, promoter);
+        let (roster, capacity) =
+            (self.cx.run.roster.clone(), settings.capacity.unwrap_or(self.cx.run.capacity_config));
+        let compute = move |promoter: &dyn Promoter| {
+            Preview::with_capacity((&inputs, &evidence), promoter, roster, capacity)
+        };
         let preview = match settings.promoter {
             Some(promoter) => self.cx.external.try_promoter(promoter, compute).await,
             None => self.promoter.call(&self.cx.external, compute).await,

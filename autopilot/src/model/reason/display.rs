@@ -180,7 +180,7 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         }
         Reason::StopHold { server, left } => write!(
             f,
-            "{server} was approved to stop; that hold ends when it has restarted or is uncordoned, or in {}",
+            "{server} was approved to stop, or listed for termination; that hold ends when it is uncordoned, and at the latest in {}",
             short(*left)
         ),
         Reason::Alarm { text, .. } => f.write_str(text),

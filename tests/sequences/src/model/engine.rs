@@ -21,6 +21,7 @@ pub(super) struct Engine {
     pub(super) leader: Option<ServerId>,
     pub(super) last: EntryId,
     pub(super) configuration: Configuration,
+    pub(super) names: BTreeMap<ServerId, Arc<str>>,
     configuration_index: LogIndex,
     machines: BTreeMap<ServerId, Machine>,
     /// When a leader last had a quorum.
@@ -48,6 +49,7 @@ impl Engine {
             leader: None,
             last: EntryId { term: Term(1), index: LogIndex(1) },
             configuration: Configuration::new(members.to_vec()),
+            names: BTreeMap::new(),
             configuration_index: LogIndex(1),
             machines: BTreeMap::new(),
             led_at: now,
@@ -61,7 +63,9 @@ impl Engine {
         let earlier = self.machines.remove(id);
         let incarnation = earlier.as_ref().and_then(|it| it.known.incarnation).unwrap_or(0) + 1;
         let (meta, incarnation) = (Arc::new(tags(id).into()), Some(incarnation));
-        let known = KnownServer { meta, incarnation, ..KnownServer::alive(id.clone(), address.clone()) };
+        let name = self.names.get(id).cloned().unwrap_or_else(|| id.as_str().into());
+        let known =
+            KnownServer { name, meta, incarnation, ..KnownServer::alive(id.clone(), address.clone()) };
         let (contact, seen_at) = earlier.map_or((None, self.now), |it| (it.contact, it.seen_at));
         self.machines
             .insert(id.clone(), Machine { known, is_running: true, contact, seen_at, followed: None });

@@ -93,6 +93,10 @@ impl Cluster for Model {
         self.world.engine.start(id, address);
     }
 
+    fn set_name(&mut self, id: &ServerId, name: &str) {
+        self.world.engine.names.insert(id.clone(), name.into());
+    }
+
     fn stop(&mut self, id: &ServerId) {
         self.world.engine.stop(id);
         self.follow_leadership();

@@ -23,6 +23,16 @@ impl<C: Cluster> Player<C> {
         self.wait(seconds(12))
     }
 
+    pub(super) fn shrink(&mut self) -> Verdict {
+        let scaler = self.script.scaler.as_mut().expect("the sequence begins with Scale");
+        scaler.config.wanted_servers = Some(self.script.judge.target);
+        // The cluster no longer asks for those machines.
+        scaler.is_bypassed |= !scaler.booting.is_empty();
+        self.cluster.state(Statements { capacity: scaler.config, ..Statements::default() });
+        self.stay_busy(Duration::ZERO);
+        self.wait(seconds(6))
+    }
+
     pub(super) fn stop_last_copy(&mut self, name: Name) -> Verdict {
         let capacity = self.script.scaler.as_ref().expect("the sequence begins with Scale").config;
         let mut report = MemberReport::default();
@@ -71,14 +81,19 @@ impl<C: Cluster> Player<C> {
             for id in capacity.terminable.iter().map(|it| &it.machine.id) {
                 if scaler.terminated.insert(id.clone()) {
                     self.trace(|| format!("the scaler terminates {id}"));
-                    scaler.check_termination(id, &self.script.judge)?;
-                    self.stop(NAMES[number(id)], None);
+                    scaler.terminate(id, &self.script.judge)?;
+                    self.script.judge.listed.insert(id.clone());
+                    self.script.healing.delay(self.now());
+                    self.script.involved.insert(NAMES[number(id)]);
                 }
             }
             for missing in capacity.missing.iter().skip(scaler.booting.len()) {
                 let name = scaler.order(missing, self.now(), |name| self.is_unused(name))?;
                 self.trace(|| format!("the scaler orders {name} for {missing:?}"));
                 self.script.addresses.insert(name.into(), name.into());
+                if let Some(replaced) = &missing.replaces {
+                    self.reuse_machine(&mut scaler, name, &replaced.id);
+                }
             }
             for (name, at) in &scaler.booting {
                 self.stay_busy(Duration::ZERO);
@@ -87,7 +102,38 @@ impl<C: Cluster> Player<C> {
                 }
             }
         }
+        self.finish_terminations(&mut scaler)?;
         self.script.scaler = Some(scaler);
+        Ok(())
+    }
+
+    /// Gives a new server the name or address of the one that it replaces, if the provider does that.
+    fn reuse_machine(&mut self, scaler: &mut Scaler, name: Name, replaced: &ServerId) {
+        if self.script.starts.contains_key(replaced) || self.script.judge.running.contains_key(replaced) {
+            return;
+        }
+        let first = scaler.first_on_machine(replaced).clone();
+        match scaler.boot {
+            Boot::SameName => self.cluster.set_name(&name.into(), first.as_str()),
+            Boot::SameAddress => {
+                let address = self.script.addresses[replaced].clone();
+                self.script.addresses.insert(name.into(), address);
+            }
+            _ => return,
+        }
+        scaler.predecessors.insert(name.into(), first);
+    }
+
+    fn finish_terminations(&mut self, scaler: &mut Scaler) -> Verdict {
+        scaler.check_voters(&self.script.judge, self.now().saturating_sub(self.script.eventful_until))?;
+        for (id, at) in scaler.terminating.clone() {
+            if self.now() < at {
+                self.stay_busy(Duration::ZERO);
+                continue;
+            }
+            scaler.terminating.remove(&id);
+            self.stop(NAMES[number(&id)], None);
+        }
         Ok(())
     }
 
@@ -97,7 +143,8 @@ impl<C: Cluster> Player<C> {
             self.start(&id);
         }
         if self.script.judge.configuration.server(&id).is_none() {
-            self.request(&Request::Admit { id, address: name.into(), incarnation: None })?;
+            let address = self.script.addresses[&id].clone();
+            self.request(&Request::Admit { id, address, incarnation: None })?;
         }
         Ok(())
     }

@@ -252,7 +252,7 @@ pub(super) fn preview(
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let Preview { changes, plan, voters, leader, failure_tolerance, warnings, names, .. } =
+    let Preview { changes, plan, voters, leader, failure_tolerance, warnings, names, capacity, .. } =
         client.decode(&request, &body)?;
     let mut lines =
         vec![if changes.is_empty() { "No setting would change." } else { "Settings:" }.to_owned()];
@@ -268,6 +268,7 @@ pub(super) fn preview(
         "Result: voters {}; leader {leader}; failure tolerance {failure_tolerance}",
         voters.join(", ")
     ));
+    lines.extend(capacity.lines());
     lines
         .extend(warnings.iter().map(|warning| format!("Warning: {} [{}]", warning.sentence(), warning.code)));
     lines.push("Dry run: nothing was changed".to_owned());

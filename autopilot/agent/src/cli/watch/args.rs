@@ -46,6 +46,9 @@ pub(crate) struct EtcdArgs {
     /// Target number of voters; further learners wait until a voter is dead [default: promote every learner]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     voters: Option<u8>,
+    /// Number of members to ask for, including learners; lower it when the cluster shrinks [default: as many as it has had]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    wanted_servers: Option<u8>,
     /// Replace and remove a member that is unresponsive for this long
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
     dead_after: Duration,
@@ -104,6 +107,7 @@ impl EtcdArgs {
         settings.act_as =
             self.act.then(|| format!("process {} on {}{api}", std::process::id(), agent.node_name));
         settings.voters = self.voters.map(usize::from);
+        settings.wanted_servers = self.wanted_servers.map(usize::from);
         let leaders = self.prefer_leader.iter().map(|name| typed::plain(name).to_owned());
         settings.leaders = leaders.filter(|name| !name.is_empty()).collect();
         Ok(settings)

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::tracked::Tracked;
+use crate::core::safety::listed;
 use crate::core::safety::voter_count::VoterCount;
 use crate::model::{
-    Capacity, Machine, MissingServer, NodeStatus, Phase, Reason, Roster, RosterEntry, Slot, TerminableServer,
-    TerminationCause,
+    Capacity, MissingServer, Phase, Reason, Roster, RosterEntry, Slot, TerminableServer, TerminationCause,
 };
 
 /// How long a removed server is listed for termination. The cluster never learns that its machine is gone.
@@ -18,19 +18,23 @@ impl Roster {
         // During a change, a server that has no vote in the new configuration may still be needed.
         let is_settled = round.state.configuration_committed && !round.inputs.view.configuration.is_joint();
         let is_at_rest = self.is_at_rest(round);
-        let terminable =
-            self.0.values().filter(|it| is_settled && it.may_be_listed(round)).filter_map(|entry| {
-                let cause = if entry.is_dead(round) {
-                    TerminationCause::Replaced
-                } else {
-                    (is_at_rest && entry.is_spare(round)).then_some(TerminationCause::Surplus)?
-                };
-                Some(TerminableServer { machine: entry.machine.clone(), cause })
-            });
+        let mut terminable = Vec::new();
+        for entry in self.0.values().filter(|it| is_settled && it.may_be_listed(round)) {
+            let cause = if entry.is_dead(round) {
+                TerminationCause::Replaced
+            } else if is_at_rest && entry.is_spare(round) {
+                TerminationCause::Surplus
+            } else {
+                continue;
+            };
+            if !self.is_ambiguous(entry, round) {
+                terminable.push(TerminableServer { machine: entry.machine.clone(), cause });
+            }
+        }
         Capacity {
             wanted: self.assigned().count() + vacancies,
             missing: self.missing(round, vacancies),
-            terminable: terminable.collect(),
+            terminable,
             removed: self.removed().map(|it| it.machine.clone()).collect(),
         }
     }
@@ -78,17 +82,12 @@ impl RosterEntry {
     }
 
     fn may_be_listed(&self, round: &Tracked<'_>) -> bool {
-        let (Tracked { inputs, state, .. }, Machine { id, name, address }) = (*round, &self.machine);
-        let mut alive = inputs.known.servers.values().filter(|it| it.node_status == NodeStatus::Alive);
+        let (Tracked { inputs, state, .. }, id) = (*round, &self.machine.id);
         self.slot != Slot::Assigned
             && self.unique_writes.is_none()
             && !round.evidence.is_last_with_state(id, state)
             && !round.votes(self)
             && !inputs.overrides().is_blocked(id, inputs.now)
-            // An autoscaler finds the machine by its name or address, and must not find another server's.
-            && !address.as_str().is_empty()
-            && !alive.any(|it| it.id != *id && (it.address == *address || it.name == *name))
-            && !state.servers.values().any(|it| it.id != *id && (it.address == *address || it.name == *name))
     }
 
     fn is_dead(&self, round: &Tracked<'_>) -> bool {
@@ -111,7 +110,8 @@ impl RosterEntry {
         (self.slot, self.phase) == (Slot::Surplus, Phase::Serving)
             && (self.was_missing || round.is_stated_for(self))
             && server.is_stable(round.inputs.now)
-            && (server.never_votes() || is_unwanted)
+            // Otherwise a listing would renew itself, although the promoter wants the server.
+            && ((server.never_votes() && !listed::is_barred(server)) || is_unwanted)
             // The machines that are listed may all be terminated at once, and so be the last with their state.
             && round.evidence.distinct_states().all(|holders| !holders.contains(&server.id))
             // A promoter need not announce its upgrade.

@@ -1,6 +1,7 @@
 //! Says what the cluster cannot settle by asking for machines or listing them.
 
 use super::tracked::Tracked;
+use super::zones::Zones;
 use crate::core::safety::voter_count::VoterCount;
 use crate::model::{
     Action, Capacity, Finding, Machine, NodeStatus, Reason, Roster, RosterEntry, Slot, UniqueWrites,
@@ -43,10 +44,15 @@ impl Roster {
         if count <= wanted || is_shrinking || round.state.healthy_voters_count() < count {
             return None;
         }
-        let leads = |it: &RosterEntry| round.state.leader.as_ref() == Some(&it.machine.id);
-        let Machine { id, name, .. } = &voters()
-            .max_by_key(|it| (it.unique_writes.is_none(), is_surplus(it), !leads(it), it.since))?
-            .machine;
+        let zones = Zones::new(voters(), wanted, round);
+        let rank = |it: &&RosterEntry| {
+            let id = &it.machine.id;
+            let tolerance = zones.tolerance_without(it);
+            let (is_listed, leads) =
+                (round.evidence.listed.contains_key(id), round.state.leader.as_ref() == Some(id));
+            (it.unique_writes.is_none(), is_listed, tolerance, is_surplus(it), !leads, it.since)
+        };
+        let Machine { id, name, .. } = &voters().max_by_key(rank)?.machine;
         let text = format!(
             "{count} servers vote instead of {wanted}, and the promoter keeps them all; unless a refresh is under way, run \
              `autopilot leave` on {name}, or {setting}"
@@ -61,13 +67,26 @@ impl Roster {
                 && capacity.terminable.iter().all(|listed| listed.machine.id != it.machine.id)
         };
         let (count, wanted) = (self.0.values().filter(stays).count(), round.servers_min());
-        (count > wanted).then(|| {
-            let text = format!(
-                "{count} servers run instead of {wanted}, and none is known to be spare; unless an upgrade or a refresh is \
-                 under way, run `autopilot leave` on one, or raise the size (set-config --wanted-servers {count})"
-            );
-            Finding::new(notes::SURPLUS_SERVERS, text)
-        })
+        if count <= wanted {
+            return None;
+        }
+        let staying = || self.0.values().filter(stays);
+        let zones = Zones::new(staying(), round.state.voters.len().min(wanted), round);
+        let best = staying().map(|it| zones.tolerance_without(it)).max()?;
+        let spared: Vec<&str> =
+            staying().filter(|it| zones.tolerance_without(it) == best).map(|it| &*it.machine.name).collect();
+        let which = match spared.len() < count {
+            true => format!(
+                "one that the zones can spare ({})",
+                spared[..spared.len().min(REPEATS_MAX)].join(", ")
+            ),
+            false => "one".to_owned(),
+        };
+        let text = format!(
+            "{count} servers run instead of {wanted}, and none is known to be spare; unless an upgrade or a refresh is under \
+             way, run `autopilot leave` on {which}, or raise the size (set-config --wanted-servers {count})"
+        );
+        Some(Finding::new(notes::SURPLUS_SERVERS, text))
     }
 }
 

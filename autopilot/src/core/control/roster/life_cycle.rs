@@ -39,6 +39,8 @@ impl Roster {
         let now = inputs.now;
         let is_first = self.is_empty();
         let knows_tags = plan.promoter_fault(state).is_none();
+        let domain_key = round.domain_key().map(str::to_owned);
+        let tag_keys: BTreeSet<&String> = required.tags.iter().chain(&domain_key).collect();
         for server in state.servers.values() {
             let entry = self.0.entry(server.id.clone()).or_insert_with(|| RosterEntry::new(&server.id, now));
             entry.observe(inputs, server);
@@ -46,8 +48,12 @@ impl Roster {
                 && (entry.is_succeeded || round.promotes_successor_of(server));
             // The application may have forgotten the metadata of a dead server.
             if knows_tags && (server.health.healthy || !server.meta.is_empty()) {
-                let tag = |key: &String| Some((key.clone(), server.meta.get(key)?.clone()));
-                entry.tags = required.tags.iter().filter_map(tag).collect();
+                let tag = |key: &&String| Some(((*key).clone(), server.meta.get(*key)?.clone()));
+                entry.tags = tag_keys.iter().filter_map(tag).collect();
+                // The stated size was chosen without it, as before the restore of an older policy.
+                if entry.never_votes && !server.is_permanent_nonvoter() && config.wanted_servers.is_some() {
+                    (entry.slot, entry.was_missing) = (Slot::Pending, false);
+                }
                 entry.never_votes = server.is_permanent_nonvoter();
             }
             if is_first && (server.is_voter() || (server.health.healthy && !round.is_stated_for(entry))) {
@@ -59,7 +65,7 @@ impl Roster {
         }
         let mut gone = Vec::new();
         for (id, entry) in &mut self.0 {
-            entry.tags.retain(|key, _| !knows_tags || required.tags.contains(key));
+            entry.tags.retain(|key, _| !knows_tags || tag_keys.contains(key));
             match state.server(id) {
                 Some(_) => {}
                 None if entry.may_return(inputs.history().tombstones.get(id)) => {
@@ -74,6 +80,7 @@ impl Roster {
             self.forget(&id);
             self.0.extend(reminder.map(|it| (id, it)));
         }
+        self.note_reuse(round);
         self.assign_slots(round);
         self.expire(now);
         if let Some(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) =
@@ -168,6 +175,8 @@ impl RosterEntry {
             absent_since: None,
             is_overdue: false,
             was_missing: false,
+            missing_at: None,
+            is_reused: false,
             is_stop_approved: false,
             growth: 0,
             may_replace: BTreeSet::new(),

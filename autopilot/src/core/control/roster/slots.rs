@@ -2,12 +2,20 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use raft_types::ServerId;
 
 use super::tracked::Tracked;
+use super::zones::Zones;
 use crate::core::input::contact::Contact;
 use crate::model::{Phase, Roster, RosterEntry, Slot};
+
+/// A request for a machine expires, or a server that an operator adds much later would be taken for that machine. It lasts
+/// for a multiple of `missing_after`, which says how long a reboot takes here.
+const BOOT_IN_REBOOTS: u32 = 4;
+const REQUEST_MIN: Duration = Duration::from_secs(30);
+const REQUEST_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// What becomes of a working server without a slot.
 enum Placement {
@@ -25,8 +33,14 @@ enum Placement {
 
 impl Roster {
     pub(super) fn assign_slots(&mut self, round: &Tracked<'_>) {
+        let now = round.inputs.now;
+        let request_lasts =
+            round.config.missing_after.saturating_mul(BOOT_IN_REBOOTS).clamp(REQUEST_MIN, REQUEST_MAX);
         for entry in self.0.values_mut().filter(|it| it.slot == Slot::Assigned) {
-            entry.was_missing |= round.is_missing(entry);
+            if round.is_missing(entry) {
+                (entry.was_missing, entry.missing_at) = (true, Some(now));
+            }
+            entry.was_missing &= entry.missing_at.is_some_and(|at| now.since(at) <= request_lasts);
             // Its removal may have to wait for the replacement.
             if entry.phase == Phase::Leaving && round.is_stated_for(entry) {
                 entry.lose_slot(round);
@@ -113,15 +127,28 @@ impl Roster {
         entry.may_replace.clear();
     }
 
-    /// Returns the server that the stated size can best do without: a missing one, or else a non-voter in the fullest place.
+    /// Returns the server that the stated size can best do without: a missing or listed one, or else one that the failure domains
+    /// can spare, and preferably a non-voter in the fullest place.
     fn least_needed(&self, round: &Tracked<'_>) -> Option<ServerId> {
         let holders = || self.assigned().filter(|it| !it.never_votes);
         let mut places = BTreeMap::<_, usize>::new();
         holders().for_each(|it| *places.entry(&it.tags).or_default() += 1);
+        let zones = Zones::new(holders(), round.state.voters.len().min(round.servers_min()), round);
         let rank = |it: &&RosterEntry| {
+            let id = &it.machine.id;
             let is_down = round.member(it).is_none_or(|it| !it.health.healthy);
-            // One that is down may be the one that was just terminated, so no other takes its turn.
-            (it.is_overdue, Reverse(round.votes(it)), is_down, places[&it.tags], it.since)
+            let tolerance = zones.tolerance_without(it);
+            // One that is listed or down may be the one that is being terminated, so no other takes its turn.
+            let is_listed = round.evidence.listed.contains_key(id);
+            (
+                it.is_overdue,
+                is_listed,
+                tolerance,
+                Reverse(round.votes(it)),
+                is_down,
+                places[&it.tags],
+                it.since,
+            )
         };
         holders().max_by_key(rank).map(|it| it.machine.id.clone())
     }

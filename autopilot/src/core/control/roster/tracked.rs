@@ -5,7 +5,9 @@ use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
 use crate::core::safety::voter_count::VoterCount;
-use crate::model::{CapacityConfig, NodeStatus, Plan, RosterEntry, ServerState, State, Step};
+use crate::model::{
+    CapacityConfig, DomainTolerance, NodeStatus, Plan, RosterEntry, ServerState, State, Step,
+};
 use crate::promoter::Requirements;
 
 #[derive(Clone, Copy)]
@@ -28,6 +30,24 @@ impl Tracked<'_> {
     pub(super) fn servers_min(&self) -> usize {
         let asked = self.required.voters.max(self.config.wanted_servers).unwrap_or(0);
         asked.max(self.settings.min_quorum).min(CapacityConfig::SERVERS_MAX)
+    }
+
+    /// Returns the metadata key from which the promoter takes the failure domains, if the state shows that there is one.
+    pub(super) fn domain_key(&self) -> Option<&str> {
+        let state = self.state;
+        let DomainTolerance { domains, .. } = state.domain_tolerance.as_ref()?;
+        let name = domains.keys().next()?;
+        for (key, _) in
+            state.servers.values().flat_map(|it| it.meta.iter()).filter(|(_, value)| *value == name)
+        {
+            let groups = state.by_metadata(key);
+            let voters =
+                groups.iter().map(|(name, group)| (*name, group.iter().filter(|it| it.is_voter()).count()));
+            if voters.eq(domains.iter().map(|(name, it)| (name.as_str(), it.voters))) {
+                return Some(key);
+            }
+        }
+        None
     }
 
     /// Returns whether the server counts towards a stated size.

@@ -22,6 +22,7 @@ impl Run {
 
     /// Records that the application stored a ledger that was exported at this time.
     pub const fn stored(&mut self, at: Time) {
+        self.are_listings_stored = true;
         self.ledger_stored_at = at;
         self.has_unstored_promise = false;
         self.has_unstored_mark = false;
@@ -53,7 +54,8 @@ impl Run {
         let mut ledger = Ledger::new(state, history, overrides, config, now)
             .with_transfers(&self.transfers)
             .with_promoter_memory(&self.promoter_memory)
-            .with_roster(&self.roster);
+            .with_roster(&self.roster)
+            .with_listings(&self.listings);
         ledger.stored.recovered_as = self.recovered_as;
         ledger.stored.held = self.stop_holds.export(overrides);
         ledger
@@ -96,6 +98,8 @@ impl Run {
             self.roster.note_recovery(inputs);
         }
         self.roster.inform(&inputs.view.configuration, evidence);
+        self.listings = ledger.listings(inputs.now, *age.start().min(age.end()));
+        self.listings.inform(&inputs.view.configuration, &self.roster, inputs.now, evidence);
         Ok(takeover.refused)
     }
 }

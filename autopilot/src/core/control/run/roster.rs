@@ -50,9 +50,38 @@ impl Run {
         }
         self.roster.note_unique_writes(round);
         self.has_unstored_mark |= self.roster.marks() != before;
-        let capacity = self.roster.capacity(round);
+        let mut capacity = self.roster.capacity(round);
         self.roster_findings = self.roster.findings(round, &capacity);
-        (self.is_capacity_configured && !self.roster.is_empty()).then_some(capacity)
+        if !self.is_capacity_configured || self.roster.is_empty() {
+            return None;
+        }
+        self.record_listings(&mut capacity, inputs.now);
+        Some(capacity)
+    }
+
+    /// Remembers the terminable machines, and holds back those that are not in the ledger yet.
+    fn record_listings(&mut self, capacity: &mut Capacity, now: Time) {
+        let before = self.listings.marks();
+        let added = self.listings.record(&capacity.terminable, now);
+        self.has_unstored_mark |= self.listings.marks() != before;
+        // A run that may not write stores no ledger, and moves no vote either.
+        if std::mem::take(&mut self.are_listings_stored) || !self.may_write {
+            self.unstored_listings.clear();
+        }
+        if self.may_write {
+            self.unstored_listings.extend(added);
+        }
+        capacity.terminable.retain(|it| !self.unstored_listings.contains(&it.machine.id));
+    }
+
+    /// Returns whether the next round lists a machine that the last one has held back.
+    pub(crate) const fn can_list_more(&self) -> bool {
+        self.are_listings_stored && !self.unstored_listings.is_empty()
+    }
+
+    /// Lets the cluster rely on a server again, although its machine was listed. Returns whether it was.
+    pub(crate) fn withdraw_listings(&mut self, id: &ServerId) -> bool {
+        self.listings.withdraw(id, &self.roster)
     }
 
     /// Does all that must follow a round: [`Run::track`], [`Run::decided`] and [`Run::end_holds`]. Returns the capacity,

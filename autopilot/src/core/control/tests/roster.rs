@@ -9,8 +9,8 @@ use crate::core::control::roster::tracked::Tracked;
 use crate::core::control::roster::unique_writes::recovered_as;
 use crate::core::input::settings::Settings;
 use crate::model::{
-    BlockedBy, CapacityConfig, Finding, HealthReason, KnownServer, MemberReport, Metadata, NodeStatus,
-    NodeType, Phase, Roster, RosterEntry, ServerState, Slot, State, UniqueWrites,
+    BlockedBy, CapacityConfig, DomainTolerance, Finding, HealthReason, KnownServer, MemberReport, Metadata,
+    NodeStatus, NodeType, Phase, Roster, RosterEntry, ServerState, Slot, State, UniqueWrites,
 };
 use crate::promoter::{Requirements, StablePromoter};
 
@@ -23,12 +23,15 @@ struct Fleet {
     required: Requirements,
     config: CapacityConfig,
     roster: Roster,
+    /// Whether the promoter reports the zones as failure domains.
+    has_domains: bool,
 }
 
 fn fleet(voters: usize, nonvoters: &[&str]) -> Fleet {
     let (state, plan, config, roster) = Default::default();
     let required = Requirements::default().with_tag("zone");
-    let fleet = Fleet { situation: cluster(voters, 0), state, plan, required, config, roster };
+    let fleet =
+        Fleet { situation: cluster(voters, 0), state, plan, required, config, roster, has_domains: false };
     fleet.round(|it| nonvoters.iter().fold(it, |it, id| it.nonvoter(id)))
 }
 
@@ -54,6 +57,14 @@ impl Fleet {
                 _ => Reason::NotWanted { promoter },
             };
             server.blocked_by = (!server.is_voter()).then_some(BlockedBy { reason, earliest: None });
+        }
+        if self.has_domains {
+            let mut tolerance = DomainTolerance::default();
+            for server in self.state.servers.values() {
+                let domain = tolerance.domains.entry(server.meta["zone"].clone()).or_default();
+                domain.voters += usize::from(server.is_voter());
+            }
+            self.state.domain_tolerance = Some(tolerance);
         }
         self.update()
     }
@@ -345,6 +356,59 @@ fn dead_server_is_terminable_for_an_hour_after_its_replacement() {
 }
 
 #[test]
+fn request_for_a_machine_expires() {
+    let returned = || three().size(3).fail("n3").wait(120).recover("n3");
+    assert_advice(&[
+        (returned().wait(481).join("n4"), "size 3, surplus-servers"),
+        (returned().wait(480).join("n4"), "size 3, surplus n4"),
+        // Release 0.1.4 has stored no time.
+        (returned().entry("n3", |it| it.missing_at = None).wait(20).join("n4"), "size 3, surplus-servers"),
+    ]);
+}
+
+#[test]
+fn name_or_address_of_a_later_server_is_never_listed() {
+    let removed = || three().fail("n3").remove("n3").wait(120);
+    let same_name = KnownServer { name: "n3".into(), ..KnownServer::alive("n9", "n9.test:8300") };
+    assert_eq!(removed().join("n4").advice(), "size 3, replaced n3");
+    for later in [same_name, KnownServer::alive("n9", "n3.test:8300")] {
+        let gone = removed().know(later).join("n4").inputs(|it| _ = it.known.servers.remove(&id("n9")));
+        assert_eq!(gone.wait(1).advice(), "size 3");
+    }
+    // The later server is listed in its turn, unless the earlier one may have unique writes.
+    let rebuilt = || {
+        let named = removed().join("n4").server("n4", |it| it.name = "n3".into()).update();
+        named.fail("n4").entry("n4", |it| it.machine.name = "n3".into()).remove("n4").wait(120).join("n5")
+    };
+    assert_eq!(rebuilt().advice(), "size 3, replaced n4");
+    let unique = |it: &mut RosterEntry| it.unique_writes = Some(UniqueWrites::Dropped);
+    assert_eq!(rebuilt().entry("n3", unique).advice(), "size 3, unique-writes n3");
+}
+
+#[test]
+fn former_read_replica_is_not_surplus() {
+    let is_replica = |it: &mut RosterEntry| it.never_votes = true;
+    assert_eq!(fleet(3, &["n4"]).entry("n4", is_replica).size(3).advice(), "size 3, surplus-servers");
+}
+
+#[test]
+fn advice_to_shrink_keeps_the_zones_spread() {
+    let zoned = |voters: &[&str], nonvoters: &[&str]| {
+        let untagged =
+            fleet(1, nonvoters).with(|it| (it.required, it.has_domains) = (Requirements::default(), true));
+        voters.iter().fold(untagged, |it, id| it.round(|it| it.voter(id)).wait(1))
+    };
+    assert_advice(&[
+        (zoned(&["a2", "a3", "b4"], &[]).size(3), "size 3, surplus-voters a3"),
+        (zoned(&["a2", "a3", "b4"], &[]).voters(3), "size 4, surplus-voters a3"),
+        (zoned(&["a2", "b3"], &["c4"]).size(3), "size 3, surplus c4"),
+        (zoned(&["a2", "a3"], &["b4"]).size(3), "size 3, surplus-servers"),
+    ]);
+    let missing = zoned(&["a2", "b3"], &[]).fail("b3").wait(120);
+    assert_eq!(missing.tracked(|round| missing.roster.capacity(round)).missing[0].tags["zone"], "b");
+}
+
+#[test]
 fn dead_server_keeps_its_last_name_and_the_required_tags() {
     let rename = |it: Fleet, name: &str| it.server("n3", |it| it.name = name.into()).update();
     let dead = rename(rename(rename(three(), "first"), "second").fail("n3"), "copy");
@@ -386,7 +450,7 @@ fn dead_voter_is_succeeded_by_a_promotion_that_cannot_be_undone() {
 fn recovery_marks_the_dropped_servers_that_were_not_replaced() {
     let mut roster = replaced().remove("n4").fail("n3").remove("n3").boot("n6").roster;
     roster.note_recovery(&cluster(1, 0).inputs);
-    let marked = ["n2", "n3", "n5", "n6"].map(|it| (id(it), Some(UniqueWrites::Dropped), false));
+    let marked = ["n2", "n3", "n5", "n6"].map(|it| (id(it), Some(UniqueWrites::Dropped), false, false));
     assert_eq!(roster.marks(), marked);
     let (bootstrapped, assigned) = (0x1_c1a0, 0x1_c1a1);
     let recovery = |id| recovered_as(&Configuration::default().with_raw_cluster_id(id));
