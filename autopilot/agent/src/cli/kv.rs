@@ -139,19 +139,20 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, Comma
             .flag("keys", args.keys)
             .parameter("separator", separator)
     };
-    let (request, body) = if args.recurse || args.keys {
-        spellings::list(client, &args.key, request)?
+    let ((request, body), warning) = if args.recurse || args.keys {
+        (spellings::list(client, &args.key, request)?, None)
     } else {
-        let request = request(spellings::only_path(client, &args.key, false)?);
+        let (path, warning) = spellings::key_path(client, &args.key)?;
+        let request = request(path);
         let response = client.send(&request)?;
         match response.status {
-            200 => (request, response.body),
+            200 => ((request, response.body), warning),
             404 if response.body.is_empty() => return Err(CommandError::NoKey(args.key.clone())),
             _ => return Err(client.refused(&request, &response).into()),
         }
     };
     if args.common.format() == Format::Json {
-        return Ok(Outcome::text(json(&body)));
+        return Ok(Outcome::text(json(&body)).with_note(warning));
     }
     if args.keys {
         let keys: Vec<String> = client.decode(&request, &body)?;
@@ -173,7 +174,7 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, Comma
             out.push(b'\n');
         }
     }
-    Ok(Outcome { out, ..Outcome::default() })
+    Ok(Outcome { out, stderr: warning, code: 0 })
 }
 
 /// Returns the decoded value, or its base64 form.
@@ -227,35 +228,43 @@ fn value(args: &PutArgs) -> Result<Vec<u8>, CommandError> {
 }
 
 fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, CommandError> {
-    let request = Request::new(Method::Put, spellings::only_path(client, &args.key, false)?)
+    let (path, warning) = spellings::key_path(client, &args.key)?;
+    let request = Request::new(Method::Put, path)
         .parameter("flags", args.flags)
         .parameter("cas", args.compare.modify_index)
         .parameter(if args.acquire { "acquire" } else { "release" }, args.session.as_ref())
         .body(value);
     let key = sanitize(&args.key);
+    let success = |what| Ok(Outcome::line(format!("Success! {what}: {key}")).with_note(warning));
     match client.json(&request)? {
-        true if args.acquire => Ok(Outcome::line(format!("Success! Lock acquired on: {key}"))),
-        true if args.release => Ok(Outcome::line(format!("Success! Lock released on: {key}"))),
+        true if args.acquire => success("Lock acquired on"),
+        true if args.release => success("Lock released on"),
         false if args.acquire => Err(CommandError::Aborted(format!(
             "did not acquire {key:?}: another session holds it, or its lock delay has not passed"
         ))),
         false if args.release => {
             Err(CommandError::Aborted(format!("did not release {key:?}: the session does not hold it")))
         }
-        true => Ok(Outcome::line(format!("Success! Data written to: {}", sanitize(&args.key)))),
+        true => success("Data written to"),
         false => Err(CommandError::KeyChanged { verb: "write", key: args.key.clone() }),
     }
 }
 
 fn delete(client: &Client, args: &DeleteArgs) -> Result<Outcome, CommandError> {
-    let request = Request::new(Method::Delete, spellings::only_path(client, &args.key, args.recurse)?)
+    let (path, warning) = match args.recurse {
+        true => (spellings::prefix_path(client, &args.key)?, None),
+        false => spellings::key_path(client, &args.key)?,
+    };
+    let request = Request::new(Method::Delete, path)
         .flag("recurse", args.recurse)
         .parameter("cas", args.compare.modify_index);
     match client.json(&request)? {
         true if args.recurse => {
             Ok(Outcome::line(format!("Success! Deleted keys with prefix: {}", sanitize(&args.key))))
         }
-        true => Ok(Outcome::line(format!("Success! Deleted key: {}", sanitize(&args.key)))),
+        true => {
+            Ok(Outcome::line(format!("Success! Deleted key: {}", sanitize(&args.key))).with_note(warning))
+        }
         false => Err(CommandError::KeyChanged { verb: "delete", key: args.key.clone() }),
     }
 }

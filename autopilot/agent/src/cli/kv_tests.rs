@@ -4,6 +4,7 @@ use clap::Parser;
 
 use super::super::fake_server::FakeServer;
 use super::*;
+use crate::tests::args;
 
 #[derive(Debug, Parser)]
 struct TestCli {
@@ -164,4 +165,57 @@ fn delete_removes_key_or_prefix() {
     let (outcome, requests, _) = check(&["delete", "a", "--cas", "--modify-index=5"], 200, "false");
     assert!(matches!(outcome, Err(CommandError::KeyChanged { verb: "delete", .. })));
     assert_eq!(requests, ["DELETE /v1/kv/a?cas=5"]);
+}
+
+/// A server with these keys, each of which has its name as its value.
+fn store(keys: &'static [&str], merges_slashes: bool) -> FakeServer {
+    FakeServer::start(move |request| {
+        let target = if merges_slashes { request.target.replace("//", "/") } else { request.target.clone() };
+        let target = &target["/v1/kv/".len()..];
+        let (wanted, query) = target.split_once('?').unwrap_or((target, ""));
+        let found =
+            keys.iter().filter(|key| **key == wanted || (!query.is_empty() && key.starts_with(wanted)));
+        let entry = |key: &&str| match query.starts_with("keys") {
+            true => serde_json::json!(key),
+            false => serde_json::json!({"Key": key, "Value": STANDARD.encode(key)}),
+        };
+        match found.map(entry).collect::<Vec<_>>() {
+            _ if request.method != "GET" => (200, "true".to_owned()),
+            entries if entries.is_empty() => (404, String::new()),
+            entries => (200, serde_json::to_string(&entries).expect("JSON")),
+        }
+    })
+}
+
+#[test]
+fn proxy_that_merges_slashes_does_not_double_a_key() {
+    let fake = store(&["app/a"], true);
+    let client = fake.client();
+    for (line, expected) in [(&["/app/a"][..], "app/a\n"), (&["--recurse", "/app/"], "app/a:app/a\n")] {
+        assert_eq!(get(&client, &args(line), false).expect("the key"), Outcome::text(expected));
+    }
+    assert_eq!(put(&client, &args(&["/app/a", "1"]), Vec::new()).expect("a write").stderr, None);
+    delete(&client, &args(&["--recurse", "/app/"])).expect("a deletion");
+}
+
+#[test]
+fn key_in_both_spellings_is_taken_as_written_with_a_warning() {
+    let fake = store(&["/a", "a"], false);
+    let client = fake.client();
+    let read = get(&client, &args(&["/a"]), false).expect("the key");
+    assert_eq!(read.out, b"/a\n");
+    let written = put(&client, &args(&["/a", "1"]), Vec::new()).expect("a write");
+    let deleted = delete(&client, &args(&["/a"])).expect("a deletion");
+    assert!([read, written, deleted].iter().all(|outcome| outcome.stderr.is_some()));
+    delete(&client, &args(&["--recurse", "/a"])).expect_err("either choice could be wrong");
+    let changes: Vec<_> = fake.requests().into_iter().filter(|it| !it.starts_with("GET")).collect();
+    assert_eq!(changes, ["PUT /v1/kv//a", "DELETE /v1/kv//a"]);
+}
+
+#[test]
+fn listing_has_both_spellings() {
+    for keys in [&["/a"][..], &["a"], &["/a", "a"], &[]] {
+        let listed = get(&store(keys, false).client(), &args(&["--keys", "/a"]), false).expect("a listing");
+        assert_eq!(String::from_utf8_lossy(&listed.out).lines().collect::<Vec<_>>(), keys);
+    }
 }

@@ -1,43 +1,66 @@
 //! A key or prefix with a leading slash has two spellings: Consul's command line drops the slash, while the HTTP API and an
-//! import from etcd keep it. Such an argument always means both. The prefix `/` means all keys.
+//! import from etcd keep it. Such an argument finds both. The prefix `/` means all keys.
 
 use autopilot_operator::http::params::encode;
+use serde_json::Value;
 
 use super::client::{Client, Method, Request};
 use super::outcome::CommandError;
 
+fn path(key: &str) -> String {
+    format!("/kv/{}", encode(key, "/"))
+}
+
+/// Returns whether a key has exactly this name or prefix.
+fn exists(client: &Client, key: &str, is_prefix: bool) -> Result<bool, CommandError> {
+    let request = Request::new(Method::Get, path(key))
+        .flag("keys", is_prefix)
+        .parameter("separator", is_prefix.then_some("/"));
+    let response = client.send(&request)?;
+    match response.status {
+        200 => {}
+        // A proxy may redirect a double slash.
+        300..400 | 403 | 404 => return Ok(false),
+        _ => return Err(client.refused(&request, &response).into()),
+    }
+    // A proxy may also merge the slashes, and then the response is about the other spelling.
+    let found: Value = client.decode(&request, &response.body)?;
+    let name = if is_prefix { &found[0] } else { &found[0]["Key"] };
+    Ok(name.as_str().is_some_and(|name| name.starts_with(key)))
+}
+
 /// Returns the paths of the spellings that have keys, or else the one without the slash.
 fn paths(client: &Client, key: &str, is_prefix: bool) -> Result<Vec<String>, CommandError> {
     let relative = key.trim_start_matches('/');
-    let [exact, trimmed] = [key, relative].map(|key| format!("/kv/{}", encode(key, "/")));
-    let exists = |path: &String| {
-        let request = Request::new(Method::Get, path.clone())
-            .flag("keys", is_prefix)
-            .parameter("separator", is_prefix.then_some("/"));
-        let response = client.send(&request)?;
-        match response.status {
-            200 => Ok(true),
-            // A proxy may redirect a double slash.
-            300..400 | 403 | 404 => Ok(false),
-            _ => Err(client.refused(&request, &response)),
-        }
-    };
-    if relative == key || (is_prefix && relative.is_empty()) || !exists(&exact)? {
-        return Ok(vec![trimmed]);
+    if relative == key || (is_prefix && relative.is_empty()) || !exists(client, key, is_prefix)? {
+        return Ok(vec![path(relative)]);
     }
-    Ok(if !relative.is_empty() && exists(&trimmed)? { vec![exact, trimmed] } else { vec![exact] })
+    if relative.is_empty() || !exists(client, relative, is_prefix)? {
+        return Ok(vec![path(key)]);
+    }
+    Ok(vec![path(key), path(relative)])
 }
 
-/// Returns the path for a command that needs a single one.
-pub(super) fn only_path(client: &Client, key: &str, is_prefix: bool) -> Result<String, CommandError> {
-    let mut paths = paths(client, key, is_prefix)?;
+/// Returns the path of a single key. If both spellings exist, that is the one as written, with a warning.
+pub(super) fn key_path(client: &Client, key: &str) -> Result<(String, Option<String>), CommandError> {
+    let mut paths = paths(client, key, false)?;
+    let relative = key.trim_start_matches('/');
+    let warning = (paths.len() > 1)
+        .then(|| format!("Warning: used the key {key:?}; {relative:?} also exists, and is another key"));
+    Ok((paths.remove(0), warning))
+}
+
+/// Returns the path of a prefix to delete. Deleting one of two spellings would leave keys that a listing shows, and deleting
+/// both might take keys that the caller does not know of.
+pub(super) fn prefix_path(client: &Client, prefix: &str) -> Result<String, CommandError> {
+    let mut paths = paths(client, prefix, true)?;
     if paths.len() == 1 {
         return Ok(paths.remove(0));
     }
     Err(CommandError::Aborted(format!(
-        "both {key:?} and {:?} exist, so nothing was done; name the second without the slash, or reach the first \
+        "both {prefix:?} and {:?} have keys, so nothing was done; name the second without the slash, or reach the first \
          through the HTTP API at /v1{}",
-        key.trim_start_matches('/'),
+        prefix.trim_start_matches('/'),
         paths[0]
     )))
 }
@@ -64,27 +87,4 @@ pub(super) fn list(
         }
     }
     Ok((requests.remove(0), array))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::fake_server::FakeServer;
-    use super::*;
-
-    #[test]
-    fn listing_covers_both_spellings_and_other_commands_refuse() {
-        for stored in [&["/a"][..], &["a"], &["/a", "a"], &[]] {
-            let fake = FakeServer::start(move |request| {
-                let key = request.target["/v1/kv/".len()..].split('?').next().expect("a path");
-                if stored.contains(&key) { (200, format!("[{key:?}]")) } else { (404, String::new()) }
-            });
-            let (_, array) =
-                list(&fake.client(), "/a", |path| Request::new(Method::Get, path)).expect("a listing");
-            assert_eq!(serde_json::from_slice::<Vec<String>>(&array).expect("JSON"), stored);
-            let expected = (stored.len() < 2).then(|| format!("/kv/{}", stored.first().unwrap_or(&"a")));
-            for is_prefix in [false, true] {
-                assert_eq!(only_path(&fake.client(), "/a", is_prefix).ok(), expected);
-            }
-        }
-    }
 }

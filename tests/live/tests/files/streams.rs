@@ -70,7 +70,7 @@ fn every_imported_key_can_be_read_and_deleted() {
     shell.write("keys.json", &json!(keys.map(|key| json!({ "key": key, "value": "ODA=" }))).to_string());
     shell.fails("autopilot kv import keys.json", "put @ before its name");
     shell.ok("autopilot kv import @keys.json");
-    shell.fails("autopilot kv delete /app/port", "name the second without the slash");
+    shell.fails("autopilot kv delete --recurse /app/", "name the second without the slash");
     for key in keys {
         assert_eq!(
             shell.ok(&format!("autopilot kv get -- '{key}'; autopilot kv delete -- '{key}' > out")),
