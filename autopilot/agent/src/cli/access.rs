@@ -1,12 +1,14 @@
 //! Client credentials for a secured server: the trusted CA, the token and the client certificate.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use autopilot::input::{self, Kind, pem};
 use autopilot::redact;
 use autopilot_node::security::Secret;
 use autopilot_operator::typed;
 use clap::Args;
+use parking_lot::Mutex;
 use raft::transport::tls::crypto_provider;
 use raft::transport::tls::rustls::pki_types::PrivateKeyDer;
 use raft::transport::tls::rustls::sign::CertifiedKey;
@@ -49,10 +51,27 @@ fn parse_secret(text: &str) -> Result<Secret, String> {
 /// Credentials resolved from flags and environment variables.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Credentials {
-    pub(super) token: Option<Secret>,
+    /// Shared by the clones, so that all clients of a command follow a rotation.
+    token: Arc<Mutex<Option<Secret>>>,
+    /// The token's file, if it can be read again.
+    token_file: Option<PathBuf>,
     /// `None` for plain HTTP.
     pub(super) tls: Option<TlsConfig>,
     pub(super) server_name: Option<String>,
+}
+
+impl Credentials {
+    pub(super) fn token(&self) -> Option<Secret> {
+        self.token.lock().clone()
+    }
+
+    /// Reads the token file again, and returns its token if that is not the refused one. An earlier read would fail where
+    /// the file changes before the servers do.
+    pub(super) fn replace_token(&self, refused: Option<&Secret>) -> Option<Secret> {
+        let token = read_token(self.token_file.as_ref()?).ok().filter(|token| Some(token) != refused)?;
+        *self.token.lock() = Some(token.clone());
+        Some(token)
+    }
 }
 
 /// Returns the value of `AUTOPILOT_<name>`, or of `CONSUL_<name>` if that is unset or empty.
@@ -72,14 +91,15 @@ impl AccessArgs {
     /// A file is unusable. Nothing was sent.
     pub(crate) fn credentials(&self) -> Result<Credentials, FileError> {
         let file = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| env_var(name).map(PathBuf::from));
-        let token = match (&self.token, &self.token_file) {
-            (Some(token), _) => Some(token.clone()),
-            (None, Some(file)) => Some(read_token(file)?),
-            (None, None) => match (env_var("HTTP_TOKEN"), env_var("HTTP_TOKEN_FILE")) {
-                (Some(token), _) => Some(Secret::new(token)),
-                (None, file) => file.map(|file| read_token(Path::new(&file))).transpose()?,
-            },
+        let (token, token_file) = match (&self.token, &self.token_file, env_var("HTTP_TOKEN")) {
+            (Some(token), ..) => (Some(token.clone()), None),
+            (None, None, Some(token)) => (Some(Secret::new(token)), None),
+            (None, flag, _) => {
+                let path = file(flag, "HTTP_TOKEN_FILE");
+                (path.as_deref().map(read_token).transpose()?, path)
+            }
         };
+        let token_file = token_file.filter(|path| !input::is_stream(path) && !input::is_descriptor(path));
         let ca_file = file(&self.ca_file, "CACERT");
         let client_cert = match (file(&self.client_cert, "CLIENT_CERT"), file(&self.client_key, "CLIENT_KEY"))
         {
@@ -93,7 +113,7 @@ impl AccessArgs {
             .map(|file| Ok::<_, FileError>(tls_config(&certificates(&file)?, client_cert)))
             .transpose()?;
         let server_name = self.tls_server_name.clone().or_else(|| env_var("TLS_SERVER_NAME"));
-        Ok(Credentials { token, tls, server_name })
+        Ok(Credentials { token: Arc::new(Mutex::new(token)), token_file, tls, server_name })
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use autopilot::redact;
 use autopilot_node::address::{Address, HTTP_PORT};
 use autopilot_node::headers::TOKEN;
+use autopilot_node::security::Secret;
 use autopilot_operator::http::params::encode;
 use autopilot_operator::typed;
 use raft::transport::tls::rustls::{self, CertificateError};
@@ -276,13 +277,25 @@ impl Client {
     ///
     /// Fails only if there is no response.
     pub(crate) fn send(&self, request: &Request) -> Result<Response, RequestError> {
+        let token = self.credentials.token();
+        let response = self.send_with(request, token.as_ref())?;
+        // A long command can outlive its token. A request that gets 403 has changed nothing, so it may be repeated.
+        if response.status == 403
+            && let Some(rotated) = self.credentials.replace_token(token.as_ref())
+        {
+            return self.send_with(request, Some(&rotated));
+        }
+        Ok(response)
+    }
+
+    fn send_with(&self, request: &Request, token: Option<&Secret>) -> Result<Response, RequestError> {
         let mut request = request.clone();
         if self.stale && request.method == Method::Get {
             request = request.flag("stale", true);
         }
         let mut builder =
             ureq::http::Request::builder().method(request.method.name()).uri(self.url(&request));
-        if let Some(token) = &self.credentials.token {
+        if let Some(token) = token {
             builder = builder.header(TOKEN, token.reveal());
         }
         let malformed = |error: ureq::http::Error| self.transport_error(error.into());
@@ -322,7 +335,8 @@ impl Client {
         body: Option<(Option<u64>, Box<dyn Read>)>,
     ) -> Result<impl Read + use<>, RequestError> {
         let url = self.url(request);
-        let token = self.credentials.token.as_ref().map(|token| token.reveal());
+        let token = self.credentials.token();
+        let token = token.as_ref().map(|token| token.reveal());
         let result = match body {
             None => {
                 let get = self.agent.get(url).config().timeout_global(None).build();

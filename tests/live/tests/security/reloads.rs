@@ -1,9 +1,10 @@
 //! Reloads and restarts fail closed, and revocation applies to open connections.
 
-use std::fs::{copy, read_to_string, write};
+use std::fs::{copy, read_to_string, remove_file, write};
 
 use live_tests::agent::run;
 use live_tests::http::{Access, request_with};
+use live_tests::process::Process;
 use live_tests::{Agent, Cluster, wait_for};
 
 use super::{Credentials, command};
@@ -100,6 +101,30 @@ fn revoked_token_ends_its_blocking_queries() {
             assert_eq!(query.join().expect("no panic").map(|response| response.status), Ok(403));
         }
     });
+}
+
+#[test]
+fn lock_follows_a_rotated_token_file() {
+    let credentials = Credentials::new(&["n1"]);
+    let before = read_to_string(credentials.path("agent.toml")).expect("settings");
+    credentials.add_token(&["app", "--write", "job"]);
+    let cluster = credentials.start_cluster(1);
+    let agent = &cluster.agents[0];
+    let script = "touch held; while [ -e held ]; do sleep 0.05; done";
+    let mut lock = command(&credentials, agent, "app");
+    let mut lock = Process::start(lock.args(["lock", "job", script]).current_dir(credentials.path("")));
+    wait_for("the lock", || read_to_string(credentials.path("held")).map_err(|error| error.to_string()));
+
+    write(credentials.path("agent.toml"), before).expect("failed to write the file");
+    remove_file(credentials.path("app.token")).expect("failed to remove the file");
+    credentials.add_token(&["app", "--write", "job"]);
+    assert_eq!(reload(&credentials, agent), Ok(()));
+    remove_file(credentials.path("held")).expect("failed to remove the file");
+
+    assert!(lock.wait_for_exit().success());
+    // The session is renewed and destroyed by the same client.
+    let sessions = agent.request("GET", "/v1/session/list", b"").expect("a response").json();
+    assert_eq!(sessions, serde_json::json!([]));
 }
 
 #[test]
