@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
+from . import proxy
+
 TIMEOUT = 120.0
 TOKENS = {"ops": "--operate --write ''", "app": "--write app/", "reader": "--read app/", "servers": "--servers"}
 # A busy machine must not cause an election, and a killed server must stay a member.
@@ -64,10 +66,12 @@ def read(connection: http.client.HTTPConnection) -> Response:
 
 
 class Cluster:
-    """Server 1 leads."""
+    """Server 1 leads. With `behind_nginx`, all requests and commands pass through that proxy."""
 
-    def __init__(self, binary: Path) -> None:
+    def __init__(self, binary: Path, behind_nginx: bool) -> None:
         self.binary = binary
+        self.port = proxy.PORT if behind_nginx else 8500
+        self.nginx: subprocess.Popen[bytes] | None = None
         self.network = f"127.{random.randrange(128, 255)}.{random.randrange(100, 255)}"
         self.temporary = tempfile.TemporaryDirectory()
         self.directory = Path(self.temporary.name)
@@ -80,12 +84,21 @@ class Cluster:
         self.tokens = {name: (self.directory / f"{name}.token").read_text().strip() for name in TOKENS}
 
     def __enter__(self) -> Self:
+        if self.port == proxy.PORT:
+            self.nginx = proxy.start(self.directory, map(self.host, range(1, 6)))
         for server in (1, 2, 3):
             self.start(server)
-        self.settle()
+        try:
+            self.settle()
+        except BaseException as error:
+            self.__exit__(error)
+            raise
         return self
 
     def __exit__(self, error: object, *_: object) -> None:
+        if self.nginx:
+            self.nginx.kill()
+            self.nginx.wait()
         for server in list(self.running):
             self.kill(server)
         for log in sorted(self.directory.glob("*.log")) if error else []:
@@ -128,7 +141,7 @@ class Cluster:
         self, line: str, body: bytes = b"", at: int = 1, headers: dict[str, str] | None = None, timeout: float = TIMEOUT
     ) -> http.client.HTTPConnection:
         """Sends a request such as `GET /livez`, by default with the operator's token. `read` reports any failure."""
-        connection = http.client.HTTPConnection(self.host(at), 8500, timeout=timeout)
+        connection = http.client.HTTPConnection(self.host(at), self.port, timeout=timeout)
         method, target = line.split(" ", 1)
         # With loopback's large segments, the kernel would buffer megabytes for a slow client.
         connection.sock = socket.socket()

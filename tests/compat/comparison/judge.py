@@ -26,12 +26,13 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
         yield f"{path} was {old!r:.200}, is {new!r:.200}"
 
 
-def compare(release: str, old: dict[str, Result], new: dict[str, Result]) -> list[str]:
+def compare(release: str, part: str, old: dict[str, Result], new: dict[str, Result]) -> list[str]:
     """Returns the first difference of each step that has succeeded with `release`."""
-    corrected = [it["step"] for it in tomllib.loads(CORRECTIONS.read_text())["correction"] if release in it["releases"]]
+    corrections = tomllib.loads(CORRECTIONS.read_text())["correction"]
+    corrected = [it["difference"] for it in corrections if release in it["releases"] and it.get("part", part) == part]
     problems = []
     for step, result in old.items():
         if result.succeeded:
             lines = (f"{step}:{it}" for it in differences(result.value, new[step].value if step in new else "(missing)"))
-            problems += [line for line in lines if not any(re.search(pattern, line) for pattern in corrected)][:1]
+            problems += [line for line in lines if not any(re.fullmatch(pattern, line) for pattern in corrected)][:1]
     return problems

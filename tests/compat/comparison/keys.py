@@ -88,10 +88,11 @@ def tokens(player: Player) -> None:
         player.command("kv get app/a", token=f"{prefix}_HTTP_{variable}")
 
 
-def commands(player: Player) -> None:
+def random_commands(player: Player, leads: list[str]) -> None:
+    """Each key and prefix begins with one of `leads`."""
     choose = player.random.choice
     for number in range(120):
-        key, prefix = (f"'{choose(['', '/'])}{choose(names).lstrip('/')}'" for names in (KEYS, PREFIXES))
+        key, prefix = (f"'{choose(leads)}{choose(names).lstrip('/')}'" for names in (KEYS, PREFIXES))
         forms = [
             f"put {key} {number}", f"put --flags 7 --base64 {key} MQ==", f"put --cas --modify-index 0 {key} - <<< {number}",
             f"get {key}", f"get --base64 {key}", f"get --format json {key}", f"get --detailed {key} | grep -v Index",
@@ -99,7 +100,18 @@ def commands(player: Player) -> None:
             f"delete {key}", f"export {prefix}",
         ]
         player.command(f"kv {choose(forms)}", at=choose([1, 2, 3]))
+
+
+def commands(player: Player) -> None:
+    random_commands(player, [""])
     player.command("kv export a | autopilot kv import --prefix copy -")
+    player.command("kv delete --recurse a && autopilot kv export")
+    for script in ("printenv CONSUL_LOCK_HELD AUTOPILOT_LOCK_INDEX", "grep THP_enabled /proc/self/status", "ulimit -n"):
+        player.command(f"lock job '{script}'")
+
+
+def slashes(player: Player) -> None:
+    random_commands(player, ["", "/"])
     player.command("kv delete --recurse /a && autopilot kv export")
     for number in range(20):
         player.command(f"kv put /slash/key{number} x")
@@ -110,5 +122,6 @@ def commands(player: Player) -> None:
     for command in ("get /slash/stray", "put /slash/stray z", "delete /slash/stray"):
         player.command(f"kv {command}")
     player.command("kv delete --recurse /slash/")
-    for script in ("printenv CONSUL_LOCK_HELD AUTOPILOT_LOCK_INDEX", "grep THP_enabled /proc/self/status", "ulimit -n"):
-        player.command(f"lock job '{script}'")
+    for key in ("both/a", "/both/b"):
+        player.http(f"PUT /v1/kv/{key}", b"x")
+    player.command("kv delete --recurse /both/ && autopilot kv get --keys both/")

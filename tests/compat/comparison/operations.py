@@ -112,6 +112,20 @@ def members(player: Player) -> None:
     player.command("operator raft detach --data-dir n3 --yes", exact=False)
 
 
+def outage(player: Player) -> None:
+    """Without a quorum, a short watch must wait for a leader about as long as a plain read does."""
+
+    def seconds(query: str) -> float:
+        started = time.monotonic()
+        player.cluster.request(f"GET /v1/kv/a?{query}")
+        return time.monotonic() - started
+
+    index = player.cluster.request("GET /v1/kv/a?stale").index
+    plain = seconds("")
+    is_patient = seconds(f"index={index}&wait=100ms") > plain * 0.8
+    player.record("a short watch waits for a leader", is_patient, is_patient)
+
+
 def recovery(player: Player) -> None:
     cluster = player.cluster
     player.http("PUT /v1/kv/a", b"before")
@@ -120,6 +134,7 @@ def recovery(player: Player) -> None:
     for server in (2, 3):
         cluster.kill(server)
     wait_for("a plan", lambda: cluster.request(f"GET {RAFT}/recover").status == 200)
+    outage(player)
     player.command("operator raft recover --dry-run --format json", exact=False)
     player.values["plan"] = player.http(f"GET {RAFT}/recover?lost=n2&lost=n3", exact=False).json()["ID"]
     player.http(f"POST {RAFT}/recover?lost=n2&lost=n3&plan=$plan&by=me", exact=False)

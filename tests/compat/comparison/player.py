@@ -86,7 +86,7 @@ class Player:
     def command(self, script: str, at: int = 1, exact: bool = True, token: str = "CONSUL_HTTP_TOKEN=$ops") -> str:
         """Runs `autopilot` with the rest of a shell command, and the variable `token`."""
         name, _, value = self.expand(token).partition("=")
-        variables = {"CONSUL_HTTP_ADDR": f"{self.cluster.host(at)}:8500", name: value}
+        variables = {"CONSUL_HTTP_ADDR": f"{self.cluster.host(at)}:{self.cluster.port}", name: value}
         process = self.cluster.shell(f"autopilot {self.expand(script)}", **variables)
         if succeeded := process.returncode == 0:
             self.covered.add(f"autopilot {script}")
