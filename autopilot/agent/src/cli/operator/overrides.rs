@@ -17,6 +17,8 @@ use crate::cli::render::{Palette, Table, json, sanitize};
 
 /// Polling interval of `drain`.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// For how many polls `drain` is silent about the signs of a leadership transfer, which look like errors.
+const QUIET_POLLS: usize = 20;
 /// Request timeout of `drain`. Longer than a server waits for a leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -260,21 +262,25 @@ fn drain_via(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Res
     };
     report(&format!("Draining: {name}"));
     let mut last_reported = String::new();
+    let mut transfer_polls = 0;
     loop {
-        let waiting = match request_stop_approval(client, &args.server, &args.audit) {
+        let (waiting, is_transfer) = match request_stop_approval(client, &args.server, &args.audit) {
             Ok((Stop { safe: true, failure_tolerance, .. }, body)) => {
                 let line =
                     format!("Drained: {name} may be stopped; failure tolerance will be {failure_tolerance}");
                 return Ok(Outcome::from_response(format, &body, line));
             }
-            Ok((check, _)) => check.reasons.iter().map(reason_line).collect::<Vec<_>>().join("\n"),
+            Ok((Stop { reasons, .. }, _)) => (
+                reasons.iter().map(reason_line).collect::<Vec<_>>().join("\n"),
+                reasons.iter().any(|reason| reason.code == autopilot::Reason::IsLeader.code()),
+            ),
             Err(error @ RequestError::Refused { status: 400..500, .. }) => return Err(error.into()),
-            // A leadership transfer is in progress.
-            Err(error) => format!("   {error}"),
+            Err(error) => (format!("   {error}"), true),
         };
+        transfer_polls = if is_transfer { transfer_polls + 1 } else { 0 };
         // A countdown is no news.
         let without_numbers = waiting.replace(|it: char| it.is_ascii_digit(), "");
-        if without_numbers != last_reported {
+        if without_numbers != last_reported && (!is_transfer || transfer_polls > QUIET_POLLS) {
             report(&waiting);
             last_reported = without_numbers;
         }

@@ -75,7 +75,10 @@ fn safe_to_stop_gives_exit_code_and_reason() {
 fn drain_does_not_repeat_a_countdown() {
     let calls = AtomicUsize::new(0);
     let fake = FakeServer::start(move |_| match calls.fetch_add(1, Ordering::Relaxed) {
-        call @ 1..=3 => (409, UNSAFE.replace("it is the leader", &format!("{call}s left"))),
+        call @ 1..=3 => (
+            409,
+            UNSAFE.replace("it is the leader", &format!("{call}s left")).replace("is-leader", "stop-hold"),
+        ),
         _ => (200, SAFE.into()),
     });
     let mut progress = Vec::new();
@@ -84,7 +87,21 @@ fn drain_does_not_repeat_a_countdown() {
         (outcome.code, text(&outcome)),
         (0, "Drained: n1 may be stopped; failure tolerance will be 1\n")
     );
-    assert_eq!(String::from_utf8(progress).expect("valid UTF-8"), "Draining: n1\n   1s left [is-leader]\n");
+    assert_eq!(String::from_utf8(progress).expect("valid UTF-8"), "Draining: n1\n   1s left [stop-hold]\n");
+}
+
+#[test]
+fn drain_of_the_leader_prints_no_error() {
+    let calls = AtomicUsize::new(0);
+    let fake = FakeServer::start(move |_| match calls.fetch_add(1, Ordering::Relaxed) {
+        1 => (409, UNSAFE.into()),
+        2 => (500, "No cluster leader".into()),
+        3 => (500, "autopilot stopped; the change may have been made".into()),
+        _ => (200, SAFE.into()),
+    });
+    let mut progress = Vec::new();
+    drain_via(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
+    assert_eq!(String::from_utf8(progress).expect("valid UTF-8"), "Draining: n1\n");
 }
 
 #[test]
