@@ -41,7 +41,7 @@ pub(crate) const DISTANT_VOTER: &str = "distant-voter";
 /// More than seven servers vote, which slows down writes.
 /// Remedy: start the extra ones with `--read-replica`, and run `set-config --read-replicas`.
 pub(crate) const MANY_VOTERS: &str = "many-voters";
-/// Dead voters were removed or demoted, and have not been replaced.
+/// Dead voters were removed or demoted, and have not been replaced. A fourth or sixth voter is not missed.
 /// Remedy: restart them, or add servers.
 pub(crate) const FEWER_VOTERS: &str = "fewer-voters";
 /// Some servers do not support the application's new format, or cannot run its migration, so the old one stays in force.

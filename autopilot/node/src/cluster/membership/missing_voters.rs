@@ -2,8 +2,7 @@
 
 use autopilot::health::NodeType;
 use autopilot::membership::Tombstone;
-use autopilot::{Autopilot, NodeStatus, State};
-use raft::LogIndex;
+use autopilot::{Autopilot, NodeStatus, Overrides, Reason, State};
 
 use super::Membership;
 
@@ -20,21 +19,33 @@ struct MissingVoters {
 impl MissingVoters {
     fn detect(
         state: &State,
+        overrides: &Overrides,
         before: usize,
         mut removed: Vec<Tombstone>,
         name: impl Fn(&str) -> String,
     ) -> Option<Self> {
         let voters = state.voters.len();
-        if voters == 0 || voters >= before {
+        if !is_loss(voters, before) {
             return None;
         }
-        let nonvoters =
-            state.servers.values().filter(|it| !it.is_voter() && it.node_type != NodeType::READ_REPLICA);
-        let (waiting, dead): (Vec<_>, Vec<_>) = nonvoters.partition(|it| it.node_status == NodeStatus::Alive);
-        let waiting: Vec<String> = waiting.into_iter().map(|server| name(server.id.as_str())).collect();
+        let (mut waiting, mut dead) = (Vec::new(), Vec::new());
+        for server in state.servers.values() {
+            if server.is_voter() || server.node_type == NodeType::READ_REPLICA {
+                continue;
+            }
+            let obstacle = server.blocked_by.as_ref().map(|it| &it.reason);
+            if server.node_status != NodeStatus::Alive {
+                dead.push(&server.id);
+            } else if matches!(obstacle, None | Some(Reason::Probation { .. } | Reason::NextRound)) {
+                waiting.push(name(server.id.as_str()));
+            }
+        }
         removed.retain(|it| it.is_for_unresponsive() && state.server(&it.id).is_none());
         removed.sort_by_key(|tombstone| std::cmp::Reverse(tombstone.at));
-        let missing = dead.iter().map(|it| &it.id).chain(removed.iter().map(|it| &it.id));
+        let missing = dead.into_iter().chain(removed.iter().map(|it| &it.id));
+        // A restart would not give these a vote.
+        let missing = missing
+            .filter(|id| !overrides.drained.contains_key(*id) && !overrides.cordoned.contains_key(*id));
         let missing = missing.take((before - voters).saturating_sub(waiting.len()));
         let missing: Vec<String> = missing.map(|id| name(id.as_str())).collect();
 
@@ -52,11 +63,15 @@ impl MissingVoters {
     }
 }
 
-/// What the leader has observed and logged.
+/// Three voters tolerate as many failures as four, which a cluster has during a refresh. One is less durable than two.
+fn is_loss(voters: usize, before: usize) -> bool {
+    let is_as_tolerant = voters > 1 && before.is_multiple_of(2) && voters == before.saturating_sub(1);
+    voters > 0 && voters < before && !is_as_tolerant
+}
+
+/// What the leader has logged.
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
-    /// The configuration index and the stable number of voters at the last poll.
-    observed: Option<(LogIndex, Option<usize>)>,
     /// The current and the earlier voter count in the last logged warning.
     logged: Option<(usize, usize)>,
 }
@@ -65,25 +80,26 @@ impl Tracker {
     /// Updates the warning, and logs it once per voter count.
     pub(crate) async fn poll(&mut self, membership: &Membership, autopilot: &Autopilot) {
         let state = autopilot.state();
-        // A surplus voter that has failed is no loss.
-        let size = state.stable_size.map(|size| autopilot.capacity().map_or(size, |it| it.wanted.min(size)));
-        let observed = Some((state.configuration_index, size));
-        if state.is_empty() || observed == self.observed {
+        if state.is_empty() {
             return;
         }
-        let is_short = size.is_some_and(|size| state.voters.len() < size);
-        let removed = if is_short { autopilot.tombstones().await.unwrap_or_default() } else { Vec::new() };
+        // A surplus voter that has failed is no loss.
+        let size =
+            state.stable_size.map_or(0, |size| autopilot.capacity().map_or(size, |it| it.wanted.min(size)));
+        let removed = match is_loss(state.voters.len(), size) {
+            true => autopilot.tombstones().await.unwrap_or_default(),
+            false => Vec::new(),
+        };
         let name = |id: &str| membership.cluster.members.name(id).unwrap_or_else(|| id.to_owned());
-        let warning = MissingVoters::detect(&state, size.unwrap_or(0), removed, name);
+        let warning = MissingVoters::detect(&state, &autopilot.last_overrides(), size, removed, name);
         let counts = warning.as_ref().map(|warning| (warning.voters, warning.before));
         match &warning {
             Some(warning) if counts != self.logged => tracing::warn!("{}", warning.text),
             None if self.logged.is_some() => {
-                tracing::info!("the cluster is back to its previous number of voters");
+                tracing::info!("the cluster has enough voters again");
             }
             _ => {}
         }
-        self.observed = observed;
         self.logged = counts;
         *membership.diagnostics.missing_voters.lock() = warning.map(|warning| warning.text);
     }
@@ -93,7 +109,7 @@ impl Tracker {
 mod tests {
     use autopilot::overrides::Actor;
     use autopilot::testing::Situation;
-    use autopilot::{Reason, ServerId, StablePromoter, Term, Time};
+    use autopilot::{ServerId, StablePromoter, Term, Time};
 
     use super::*;
 
@@ -105,8 +121,14 @@ mod tests {
     }
 
     fn message(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
-        MissingVoters::detect(&cluster.state(&StablePromoter), 5, removed, str::to_uppercase)
-            .map(|warning| warning.text)
+        MissingVoters::detect(
+            &cluster.state(&StablePromoter),
+            cluster.inputs.overrides(),
+            5,
+            removed,
+            str::to_uppercase,
+        )
+        .map(|warning| warning.text)
     }
 
     #[test]
@@ -135,5 +157,24 @@ mod tests {
         let text = "the cluster has 1 voter, down from 5; add a server";
         assert_eq!(message(&Situation::new("n1"), Vec::new()).as_deref(), Some(text));
         assert_eq!(message(&three.voter("n4").voter("n5"), tombstones()), None);
+    }
+
+    #[test]
+    fn end_of_a_refresh_is_no_loss() {
+        let state = Situation::new("n2").voter("n3").voter("n4").state(&StablePromoter);
+        let replaced = vec![removed("n1", 1, Actor::AUTOPILOT)];
+        assert_eq!(
+            MissingVoters::detect(&state, &Overrides::default(), 4, replaced, str::to_uppercase),
+            None
+        );
+    }
+
+    #[test]
+    fn drained_server_is_neither_promised_a_vote_nor_missed() {
+        let four = Situation::new("n1").voter("n2").voter("n3").nonvoter("n5").drained("n5");
+        for cluster in [four.clone(), four.failed("n5")] {
+            let text = "the cluster has 3 voters, down from 5; restart N4, or add a server";
+            assert_eq!(message(&cluster, vec![removed("n4", 2, Actor::AUTOPILOT)]).as_deref(), Some(text));
+        }
     }
 }
