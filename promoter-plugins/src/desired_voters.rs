@@ -17,7 +17,7 @@ use crate::{Policies, ReadReplicas};
 
 /// The number of voters when they are spread over failure domains and no target is set: two may fail, and more would
 /// slow every write.
-pub(crate) const SPREAD_VOTERS: usize = 5;
+const SPREAD_VOTERS: usize = 5;
 
 #[derive(Debug)]
 pub(crate) struct DesiredVoters<'a> {

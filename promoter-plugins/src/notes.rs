@@ -5,7 +5,7 @@
 /// No server is eligible to vote, so the current voters are kept.
 /// Remedy: add servers that are not read replicas.
 pub(crate) const NO_VOTERS: &str = "no-voters";
-/// A policy keeps the failure tolerance below what the healthy servers could provide.
+/// A policy leaves no failure tolerance although the healthy servers could provide it, or an unfinished upgrade limits it.
 /// Remedy: raise `--target-voters`, finish the upgrade or add servers, as the message says.
 pub(crate) const POLICY_LIMITS_TOLERANCE: &str = "policy-limits-tolerance";
 /// Servers are tagged as read replicas, but can be promoted.
@@ -56,8 +56,8 @@ pub(crate) const VERSION_TARGET_UNKNOWN: &str = "version-target-unknown";
 /// Some servers are newer than the target version.
 /// Remedy: to upgrade, run `set-config --upgrade-target-version ''`.
 pub(crate) const VERSION_PINNED: &str = "version-pinned";
-/// A server leads although another is preferred.
-/// Remedy: wait for `--leader-settle`, or remove the cause in the message.
+/// A server leads although another is preferred, and not merely because of `--leader-settle`.
+/// Remedy: remove the cause in the message.
 pub(crate) const LEADER_IGNORED: &str = "leader-ignored";
 /// A leader is both preferred and avoided, so both settings are ignored for it.
 /// Remedy: remove one of them.

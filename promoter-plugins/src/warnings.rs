@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, State};
 
-use crate::desired_voters::{SPREAD_VOTERS, is_read_replica, potential_voters};
+use crate::desired_voters::{is_read_replica, potential_voters};
 use crate::progress::info;
 use crate::selection::{VOTERS_MIN, VersionClass};
 use crate::size::odd_at_most;
@@ -285,27 +285,17 @@ impl Warnings<'_> {
             || (server.is_stable(self.state.at) && !View::from(self.state).is_blocked(server))
     }
 
-    /// Why no more servers will vote, and the suggested fix.
+    /// Why no more servers will vote, and the suggested fix. A limit that tolerates a failure is the operator's choice.
     fn limit(&self, policies: &Policies, possible: usize) -> Option<String> {
-        let Summary { servers, zones, upgrade, .. } = self.summary;
         let voters = self.state.voters.len();
-        let (limit, cause) = match policies.target {
-            Some(target) => (target, "the voter target allows no more"),
-            None if !zones.is_empty() => (
-                (zones.len() + self.summary.without_zone()).max(VOTERS_MIN),
-                "the zone policy allows one voter per zone",
-            ),
-            None if policies.zones.is_none() && policies.levels().any(|key| is_tag_used(servers, key)) => {
-                (SPREAD_VOTERS, "the spread policy defaults to five voters")
-            }
-            None => (VOTERS_MIN, "no server has failure domain metadata"),
-        };
-        if policies.sets_voter_count() && voters >= (limit | 1) {
-            return Some(format!("{cause}; set the voter target to {possible} for more"));
+        if policies.target == Some(1) {
+            return Some(format!(
+                "the voter target allows no more; set the voter target to {possible} for more"
+            ));
         }
-        match upgrade {
+        match &self.summary.upgrade {
             Some(UpgradeInfo { desired_voter_count: Some(size), needs: Some(needs), .. })
-                if voters >= *size =>
+                if voters >= *size && !policies.sets_voter_count() =>
             {
                 Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
             }
@@ -327,10 +317,8 @@ impl Warnings<'_> {
         } else if !preferred_voters.iter().any(|voter| voter.is_healthy_voter()) {
             "no preferred voter is healthy"
         } else if self.state.at.since(self.state.first_state_at) < preference.settle {
-            &format!(
-                "leadership moves only after the settle time of {}",
-                humantime::format_duration(preference.settle)
-            )
+            // Every election starts this wait, and it needs no attention.
+            return;
         } else if self.summary.upgrade.as_ref().is_some_and(|it| it.status != UpgradeStatus::Disabled) {
             "the upgrade controls leadership until all servers run one version"
         } else {

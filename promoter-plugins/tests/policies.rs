@@ -326,6 +326,22 @@ fn drained_servers_are_not_reported_as_being_promoted() {
     assert!(policies.upgrade(&state).unwrap().needs.unwrap().contains("keeps n4, n5, n6 from voting"));
 }
 
+fn target(voters: usize) -> Policies {
+    let mut policies = Policies::default();
+    policies.target = Some(voters);
+    policies
+}
+
+#[test]
+fn recommended_settings_are_not_reported() {
+    let mut leader = LeaderPreference::default();
+    leader.preferred = vec![Selector::Server("n2".into())];
+    leader.settle = Duration::MAX;
+    for policies in [zones(), target(3), Policies::from(leader)] {
+        assert_eq!(policies.warnings(&six_servers().state(&policies)), []);
+    }
+}
+
 #[test]
 fn surprising_settings_are_reported() {
     let mut leader = LeaderPreference::default();
@@ -341,7 +357,12 @@ fn surprising_settings_are_reported() {
             "eu_1",
         ),
         (zones(), six_servers().meta("n4", "read_replica", "true"), "read-replica-ignored", "n4 is"),
-        (zones(), six_servers(), "policy-limits-tolerance", "set the voter target to 5"),
+        (
+            target(1),
+            Situation::new("n1").nonvoter("n2").nonvoter("n3"),
+            "policy-limits-tolerance",
+            "target to 3",
+        ),
         (with_leader, six_servers(), "leader-ignored", "only voters can lead"),
     ] {
         let warnings = policies.warnings(&situation.state(&policies));

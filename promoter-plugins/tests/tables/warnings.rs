@@ -38,14 +38,6 @@ fn each_problem_has_one_warning() {
 
 #[test]
 fn limited_tolerance_names_the_policy() {
-    assert_warns(
-        &[THREE],
-        "V V V S S",
-        "is 1 and could be 2 with 5 voters, but the voter target allows no more",
-    );
-    assert_warns(&[ZONES], "Va Vb Vc Sa Sb", "the zone policy allows one voter per zone");
-    assert_warns(&[ZONES], "V V V S S", "no server has failure domain metadata");
-    assert_warns(&[SPREAD], "Va Vb Vc Va Vb Sc Sa", "the spread policy defaults to five voters");
     assert_warns(&[UPGRADE], "V1 V1 V1 S2 S2", "fixed until all servers run one version");
     assert_warns(&[REPLICAS], "V S* S*", "could be 1 with 3 voters, but read replicas never vote");
 }
@@ -53,7 +45,6 @@ fn limited_tolerance_names_the_policy() {
 #[test]
 fn ignored_leader_preference_names_the_obstacle() {
     assert_warns(&[PREFER_N2], "V v V", "no preferred voter is healthy");
-    assert_warns(&[&PREFER_N2.replace("1h", "2h")], "V V V", "only after the settle time of 2h");
     assert_warns(&[PREFER_N2, UPGRADE], "V2 V1 V1", "the upgrade controls leadership");
     assert_warns(&[PREFER_N2], "V V V", "the transfer is pending");
 }
