@@ -79,12 +79,12 @@ impl<'a> Canary<'a> {
             Self::Off | Self::Passed => None,
             Self::Pending => Some(String::from("a canary on the new version must be promoted first")),
             Self::Soaking(canary) | Self::Suspect(canary) => {
-                Some(format!("{} must be healthy for {soak:?} first", canary.id))
+                Some(format!("{} must be healthy for {soak:?} first", canary.label()))
             }
             Self::Failed(None) => Some(halted_message(to)),
             Self::Failed(Some(canary)) => Some(format!(
                 "the upgrade to {to} is halted because its canary {} failed; repair or remove that server, or roll back",
-                canary.id
+                canary.label()
             )),
         }
     }

@@ -82,7 +82,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
 
     // A leader cannot be demoted while it leads.
     if !desired.contains(&leader.id) {
-        let why = format!("leader {} is to be demoted ({})", leader.id, reasons.demotion(leader));
+        let why = format!("leader {} is to be demoted ({})", leader.label(), reasons.demotion(leader));
         return changes.transfer_to(&best.id, why);
     }
     // Demotions come first, unless `min_quorum` forbids them.
@@ -92,7 +92,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
     // During a rolling upgrade, only the upgrade moves leadership.
     if let Some(step) = rolling_step {
         if *step == RollingStep::TransferLeadership {
-            changes.transfer_to(&best.id, format!("leader {} is the last server to upgrade", leader.id));
+            changes.transfer_to(&best.id, format!("leader {} is the last server to upgrade", leader.label()));
         }
         return;
     }
@@ -100,7 +100,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
     let has_settled = view.now.since(view.state.first_state_at) >= preference.settle;
     if has_settled && preference.rank(best) < preference.rank(leader) && !best.is_outlier() {
         let why = if preference.rank(leader) > 1 { "avoids" } else { "ranks another voter above" };
-        changes.transfer_to(&best.id, format!("the leader preference {why} {}", leader.id));
+        changes.transfer_to(&best.id, format!("the leader preference {why} {}", leader.label()));
     }
 }
 

@@ -35,7 +35,7 @@ impl<'a> Describer<'a> {
             {
                 zones.insert(
                     zone,
-                    (&voter.id, format!("standby for {} (zone {zone} already has a voter)", voter.id)),
+                    (&voter.id, format!("standby for {} (zone {zone} already has a voter)", voter.label())),
                 );
             }
         }

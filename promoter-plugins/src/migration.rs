@@ -49,7 +49,7 @@ pub(crate) fn migrate<'a>(
     let unknown = candidates.voters().find(|voter| voter.version_class == VersionClass::Unknown);
     let ready = match (canary.blocking_reason(versions, to), unknown) {
         (Some(blocking_reason), _) => Err(blocking_reason),
-        (None, Some(unknown)) => Err(format!("the version of {} must be known", unknown.server.id)),
+        (None, Some(unknown)) => Err(format!("the version of {} must be known", unknown.server.label())),
         (None, None) => check_successors(policies, to, candidates, needed, &predecessors, &successors),
     };
     let choice = if ready.is_ok() {

@@ -60,7 +60,8 @@ fn rolling(policies: &Policies, state: &State, versions: &Versions<'_>, info: &m
     info.status = UpgradeStatus::AwaitNewServers;
     match rolling_step(policies, versions, state) {
         Some(RollingStep::Restart(id)) => {
-            info.needs = Some(format!("{id} may restart on the new version"));
+            let name = state.server(&id).map_or(id.as_str(), |server| server.label());
+            info.needs = Some(format!("{name} may restart on the new version"));
             info.next = Some(id);
         }
         Some(RollingStep::TransferLeadership) => info.status = UpgradeStatus::LeaderTransfer,
@@ -110,7 +111,7 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
 fn with_overrides(needs: &str, state: &State, target: &VersionServers) -> String {
     let waiting = target.nonvoters.iter().filter_map(|id| state.server(id));
     let blocked: Vec<&str> =
-        waiting.filter(|it| View::from(state).is_blocked(it)).map(|it| it.id.as_str()).collect();
+        waiting.filter(|it| View::from(state).is_blocked(it)).map(|it| it.label()).collect();
     if blocked.is_empty() {
         return needs.to_owned();
     }

@@ -69,7 +69,7 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
                 changes.demote(&server.id, "read replicas never vote");
             } else if let Some(successor) = Self::successor(input) {
                 // The leader cannot be demoted; it can be once another server leads.
-                changes.transfer_to(&successor.id, format!("leader {} is a read replica", server.id));
+                changes.transfer_to(&successor.id, format!("leader {} is a read replica", server.label()));
             }
         }
         changes

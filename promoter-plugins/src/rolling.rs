@@ -30,7 +30,7 @@ pub(crate) fn rolling_step(
     }
     // One server at a time may be down.
     if let Some(unhealthy) = state.servers.values().find(|server| !server.health.healthy) {
-        return Some(RollingStep::Wait(format!("{} must be healthy first", unhealthy.id)));
+        return Some(RollingStep::Wait(format!("{} must be healthy first", unhealthy.label())));
     }
     let old_followers = state
         .servers

@@ -117,13 +117,13 @@ impl Warnings<'_> {
     /// Names the eligible servers that match, as the subject and verb of a sentence: `n1 is`, `n1, n2 are`, or
     /// `n1, n2, n3, n4, n5 and 3 others are`. `None` if there are none.
     fn list_eligible(&self, matches: impl Fn(&ServerState) -> bool) -> Option<String> {
-        let ids: Vec<&str> =
-            self.summary.servers.iter().filter(|it| matches(it)).map(|it| it.id.as_str()).collect();
-        match ids.len() {
+        let names: Vec<&str> =
+            self.summary.servers.iter().filter(|it| matches(it)).map(|it| it.label()).collect();
+        match names.len() {
             0 => None,
-            1 => Some(format!("{} is", ids[0])),
-            2..=NAMED_MAX => Some(format!("{} are", ids.join(", "))),
-            count => Some(format!("{} and {} others are", ids[..NAMED_MAX].join(", "), count - NAMED_MAX)),
+            1 => Some(format!("{} is", names[0])),
+            2..=NAMED_MAX => Some(format!("{} are", names.join(", "))),
+            count => Some(format!("{} and {} others are", names[..NAMED_MAX].join(", "), count - NAMED_MAX)),
         }
     }
 
@@ -324,7 +324,10 @@ impl Warnings<'_> {
         } else {
             "the transfer is pending; check for a pause, a cordon or the rate limit on transfers"
         };
-        self.add(notes::LEADER_IGNORED, format!("{} leads although {preferred} preferred: {why}", leader.id));
+        self.add(
+            notes::LEADER_IGNORED,
+            format!("{} leads although {preferred} preferred: {why}", leader.label()),
+        );
     }
 
     fn leader(&mut self, preference: &LeaderPreference) {

@@ -38,10 +38,12 @@ mod history;
 mod host;
 mod journal;
 mod metrics;
+mod names;
 mod notes;
 mod operator;
 
 pub use self::endpoints::ui::web_ui;
 pub use self::host::{Host, LogProgress, ServerName};
 pub use self::metrics::Metrics;
+pub use self::names::Names;
 pub use self::operator::Operator;

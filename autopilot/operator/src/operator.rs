@@ -114,7 +114,7 @@ impl Operator {
                 Permission::Operate,
                 standalone::transfer_leader,
             );
-        [self.endpoints(), standalone_routes.finish()].concat()
+        [self.endpoints(), self.with_names(standalone_routes.finish())].concat()
     }
 
     /// Returns the endpoints of the API.
@@ -123,7 +123,7 @@ impl Operator {
         use Permission::{Operate, OperateOrServer, View};
         use Place::{Leader, LeaderUnlessStale, Local};
         let (get, put, delete) = (|| Method::GET, || Method::PUT, || Method::DELETE);
-        Routes::new(Arc::clone(&self.0))
+        let routes = Routes::new(Arc::clone(&self.0))
             .route(
                 get(),
                 "/v1/operator/autopilot/configuration",
@@ -165,8 +165,23 @@ impl Operator {
             .route(get(), "/v1/agent/autopilot/rounds", Local, View, plan::journal_files)
             .route(get(), "/v1/agent/autopilot/rounds/{name}", Local, View, plan::journal_file)
             .route(get(), "/v1/agent/history", Leader, View, ui::history)
-            .route(get(), "/v1/agent/metrics", Local, View, metrics::metrics)
-            .finish()
+            .route(get(), "/v1/agent/metrics", Local, View, metrics::metrics);
+        self.with_names(routes.finish())
+    }
+
+    /// Makes the refusals of these endpoints name servers by their [names](crate::Names) instead of their ids.
+    #[must_use]
+    pub fn with_names(&self, endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
+        let context = Arc::clone(&self.0);
+        let name = move |mut error| {
+            use ApiError::{Conflict, Failed, OutcomeUnknown, Unavailable};
+            // The other errors repeat the request, or list the ids of an ambiguous name.
+            if let Conflict(text) | Failed(text) | OutcomeUnknown(text) | Unavailable(text) = &mut error {
+                *text = target::names(&context).in_text(text);
+            }
+            error
+        };
+        endpoints.into_iter().map(|endpoint| endpoint.map_err(name.clone())).collect()
     }
 
     /// Returns the permits for blocking queries, which the host's own endpoints may share.

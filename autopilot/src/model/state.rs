@@ -203,7 +203,8 @@ pub struct ServerState {
 
 impl ServerState {
     /// Returns its name for messages, or its id if it has no name.
-    pub(crate) fn label(&self) -> &str {
+    #[must_use]
+    pub fn label(&self) -> &str {
         if self.name.is_empty() { self.id.as_str() } else { &self.name }
     }
 

@@ -1,10 +1,12 @@
 //! The `join`, `leave` and `force-leave` subcommands.
 
 use autopilot_node::address;
+use autopilot_operator::Names;
 use autopilot_operator::api::autopilot::Stop;
 use autopilot_operator::http::params::encode;
 use clap::Args;
 
+use super::names;
 use super::operator::overrides::reason_line;
 use super::render::{json, sanitize};
 use crate::cli::args::CommonArgs;
@@ -95,7 +97,7 @@ fn leave_via(client: &Client, force: bool, format: Format) -> Result<Outcome, Co
             let check = client.decode(&request, &response.body)?;
             let text = match format {
                 Format::Json => json(&response.body),
-                Format::Pretty => refusal_text(&check),
+                Format::Pretty => refusal_text(&check, &names::fetch(client)),
             };
             Ok(Outcome::text(text).with_code(1))
         }
@@ -132,9 +134,10 @@ fn force_leave_via(
 }
 
 /// Explains a refused leave, from the response of the safe-to-stop check.
-fn refusal_text(check: &Stop) -> String {
-    let reasons: String = check.reasons.iter().map(|reason| reason_line(reason) + "\n").collect();
-    let server = sanitize(&check.server);
+fn refusal_text(check: &Stop, names: &Names) -> String {
+    let reasons: String =
+        check.reasons.iter().map(|reason| sanitize(&names.in_text(&reason_line(reason))) + "\n").collect();
+    let server = sanitize(names.of(&check.server));
     format!("Not left: the cluster needs {server}, which keeps running\n{reasons}")
 }
 
@@ -185,7 +188,10 @@ mod tests {
         assert_eq!(refused, Outcome::text(text).with_code(1));
         let left = leave_via(&fake.client(), true, Format::Pretty).expect("a response");
         assert_eq!(left, Outcome::line("Graceful leave complete"));
-        assert_eq!(fake.requests(), ["PUT /v1/agent/leave", "PUT /v1/agent/leave?force"]);
+        assert_eq!(
+            fake.requests(),
+            ["PUT /v1/agent/leave", "GET /v1/agent/members", "PUT /v1/agent/leave?force"]
+        );
     }
 
     #[test]

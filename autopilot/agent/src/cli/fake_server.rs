@@ -55,7 +55,8 @@ impl FakeServer {
     }
 
     pub(crate) fn last_body(&self) -> Vec<u8> {
-        self.received.lock().expect("the mutex is not poisoned").last().expect("a request").body.clone()
+        let received = self.received.lock().expect("the mutex is not poisoned");
+        received.iter().rfind(|request| request.method != "GET").expect("a request").body.clone()
     }
 }
 

@@ -24,6 +24,7 @@ pub(crate) mod kv;
 mod kv_json;
 pub(crate) mod lock;
 pub(crate) mod members;
+mod names;
 pub(crate) mod operator;
 pub(crate) mod outcome;
 pub(crate) mod output;

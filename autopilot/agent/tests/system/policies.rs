@@ -38,7 +38,8 @@ async fn standby_replaces_zone_voter_while_zones_are_enabled() {
     assert_eq!(zoned_state["Servers"][standby]["NodeType"], "zone-standby");
     let path = format!("/v1/operator/autopilot/explain?server={standby}");
     let explained = get(&cluster[0], &path).await;
-    assert!(explained.text().contains(&format!("Standby for {voter}")), "{}", explained.text());
+    let name = voter.trim_start_matches("id-");
+    assert!(explained.text().contains(&format!("Standby for {name} ")), "{}", explained.text());
 
     let dead = cluster.agents.iter().position(|agent| agent.id().as_str() == voter).expect("a server");
     let dead = cluster.crash(dead).await.node_name;

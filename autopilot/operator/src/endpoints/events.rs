@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Context;
+use super::{Context, target};
 use crate::http::{ApiError, Call, Reply};
 
 /// Returns the leader's events after `index`. `wait` blocks until there are any. `audit` selects the audit log.
@@ -13,9 +13,14 @@ pub(crate) async fn events(context: Arc<Context>, request: Arc<Call>) -> Result<
         context.events.import_audit_log(&autopilot);
     }
     let new_events = || context.events.after(after, audit);
-    let Some(wait) = request.params.wait()? else {
-        return Ok(Reply::json(&request, &new_events()));
+    let reply = || {
+        let (mut events, names) = (new_events(), target::names(&context));
+        for event in &mut events {
+            event.text = names.in_text(&event.text);
+        }
+        Ok(Reply::json(&request, &events))
     };
+    let Some(wait) = request.params.wait()? else { return reply() };
     let _permit = context.blocking_permit()?;
     let mut last_index = context.events.watch();
     let mut autopilot_changes = context.host.runs();
@@ -33,5 +38,5 @@ pub(crate) async fn events(context: Arc<Context>, request: Arc<Call>) -> Result<
     };
     // A timeout yields an empty response.
     let _ = tokio::time::timeout(wait, wait_for_events).await;
-    Ok(Reply::json(&request, &new_events()))
+    reply()
 }

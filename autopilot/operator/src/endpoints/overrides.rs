@@ -175,6 +175,7 @@ pub(crate) async fn safe_to_stop(context: Arc<Context>, request: Arc<Call>) -> R
         );
         reasons.push(Reason::new(notes::READ_ONLY, &text));
     }
+    target::names(&context).in_reasons(&mut reasons);
     let safe = reasons.is_empty();
     let body = Stop { server: server.to_string(), safe, failure_tolerance, reasons };
     let status = if safe { StatusCode::OK } else { StatusCode::CONFLICT };
@@ -202,6 +203,7 @@ pub(crate) async fn tombstones(context: Arc<Context>, request: Arc<Call>) -> Res
     let now = autopilot.now();
     let matching =
         tombstones.iter().filter(|tombstone| requested.as_ref().is_none_or(|id| *id == tombstone.id));
-    let body: Vec<Removed> = matching.map(|tombstone| tombstone_response(tombstone, now)).collect();
+    let mut body: Vec<Removed> = matching.map(|tombstone| tombstone_response(tombstone, now)).collect();
+    target::names(&context).in_reasons(body.iter_mut().map(|removed| &mut removed.reason));
     Ok(Reply::json(&request, &body))
 }

@@ -19,6 +19,7 @@ use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
 use crate::journal::{self, ClockReading};
+use crate::names::Names;
 use crate::notes;
 
 /// Explains the status of one server, by id or name, or of all.
@@ -34,10 +35,14 @@ pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result
         };
     let servers = state.servers.values().filter(|server| selected.as_ref().is_none_or(|id| *id == server.id));
     let plan = autopilot.last_plan();
-    let explained: Vec<Explained> = servers
+    let mut explained: Vec<Explained> = servers
         .filter_map(|server| Some((server, autopilot::core::explain(&state, &plan, &server.id)?)))
         .map(|(server, explanation)| explanation_response(explanation, server, state.at))
         .collect();
+    let names = target::names(&context);
+    for fact in explained.iter_mut().flat_map(|server| &mut server.facts) {
+        fact.text = names.in_text(&fact.text);
+    }
     match selected {
         Some(id) if explained.is_empty() => {
             let tombstones = autopilot.tombstones().await?;
@@ -48,21 +53,23 @@ pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result
                     id.as_str()
                 ))
             })?;
-            Ok(Reply::json(&request, &[explain_removal(tombstone, autopilot.now())]))
+            Ok(Reply::json(&request, &[explain_removal(tombstone, &names, autopilot.now())]))
         }
         _ => Ok(Reply::json(&request, &explained)),
     }
 }
 
-fn explain_removal(tombstone: &Tombstone, now: Time) -> Explained {
+fn explain_removal(tombstone: &Tombstone, names: &Names, now: Time) -> Explained {
     let removed_at = date(tombstone.at, now, true);
     let fact = Fact {
         topic: Topic::Removal.to_string(),
         code: tombstone.why.code().to_owned(),
-        text: format!("Removed by {} at {removed_at}: {}.", tombstone.by, tombstone.why),
+        text: names.in_text(&format!("Removed by {} at {removed_at}: {}.", tombstone.by, tombstone.why)),
         earliest_in: None,
     };
-    Explained { id: tombstone.id.to_string(), name: String::new(), facts: vec![fact] }
+    let id = tombstone.id.to_string();
+    let name = names.get(&id).unwrap_or_default().to_owned();
+    Explained { id, name, facts: vec![fact] }
 }
 
 fn explanation_response(explanation: Explanation, server: &ServerState, now: Time) -> Explained {
@@ -98,7 +105,8 @@ pub(crate) async fn plan(context: Arc<Context>, request: Arc<Call>) -> Result<Re
     let plan = context.autopilot()?.plan().await?;
     let plan = PlanWithCapacity { plan, capacity: context.capacity().filter(Capacity::lists_machines) };
     if request.params.get("format") == Some("text") {
-        return Ok(Reply::new(StatusCode::OK, "text/plain; charset=utf-8", plan.to_string()));
+        let text = target::names(&context).in_text(&plan.to_string());
+        return Ok(Reply::new(StatusCode::OK, "text/plain; charset=utf-8", text));
     }
     Ok(Reply::json(&request, &plan))
 }
@@ -128,7 +136,9 @@ pub(crate) async fn prune(context: Arc<Context>, request: Arc<Call>) -> Result<R
         .kept
         .iter()
         .map(|server| (server.id.to_string(), Reason::new(server.reason.code(), &server.reason)));
-    Ok(Reply::json(&request, &Pruned { removed, kept: kept.collect() }))
+    let mut body = Pruned { removed, kept: kept.collect() };
+    target::names(&context).in_reasons(body.kept.values_mut());
+    Ok(Reply::json(&request, &body))
 }
 
 /// Returns the latest rounds with their inputs, one per line, oldest first.

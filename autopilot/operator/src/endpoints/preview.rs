@@ -51,7 +51,7 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     let is_healthy_now = |id| current.server(id).is_some_and(|server| server.health.healthy);
     for server in state.servers.values().filter(|server| is_healthy_now(&server.id)) {
         if let Some(reason) = server.health.reasons.first() {
-            let name = if server.name.is_empty() { server.id.as_str() } else { &server.name };
+            let name = server.label();
             warnings
                 .push(Reason::new(notes::BECOMES_UNHEALTHY, &format!("{name} would be unhealthy: {reason}")));
         }

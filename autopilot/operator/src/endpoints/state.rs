@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use promoter_plugins::Policies;
 use serde_json::{Value, json};
 
-use super::Context;
+use super::{Context, target};
 use crate::api::Reason;
 use crate::api::autopilot::{AutopilotState, Health, ServerHealth, Upgrade};
 use crate::api::capacity::Capacity;
@@ -228,6 +228,9 @@ pub(crate) async fn state(context: Arc<Context>, request: Arc<Call>) -> Result<R
             entry.redundancy_zone = rules.zone(server).unwrap_or_default().to_owned();
         }
     }
+    let names = target::names(&context);
+    names.in_reasons(body.decisions.iter_mut().map(|decision| &mut decision.reason));
+    names.in_reasons(body.servers.values_mut().filter_map(|server| server.blocked_by.as_mut()));
     Ok(Reply::json(&request, &body))
 }
 
@@ -239,6 +242,10 @@ fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> 
 /// Returns what needs an operator's attention, most urgent first.
 fn notes(context: &Context, autopilot: &Autopilot, state: &State) -> Vec<Reason> {
     let mut notes = context.host.findings(autopilot);
+    // Only this finding quotes a reason. The others have names already, and ids where a remedy needs them.
+    for note in notes.iter_mut().filter(|note| note.code == "low-tolerance") {
+        note.text = target::names(context).in_text(&note.text);
+    }
     notes.extend(context.host.notes(state));
     notes.extend(context.host.rules().warnings(state).iter().map(|(code, text)| Reason::new(code, text)));
     notes

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use autopilot::{Autopilot, Overrides, ServerId};
 
 use super::Context;
+use crate::host::ServerName;
 use crate::http::{ApiError, Call};
+use crate::names::Names;
 
 /// The names of the servers, by id.
 #[derive(Debug, Default)]
@@ -55,30 +57,40 @@ pub(crate) fn find(
     id_or_name: &str,
 ) -> Result<ServerId, ApiError> {
     let mut index = NameIndex::default();
-    for server in context.host.names() {
+    for server in known(context, autopilot) {
         index.add(server.id.as_str(), &server.name);
         if server.gone {
             index.departed.insert(server.id.to_string());
         }
     }
     let state = autopilot.map(Autopilot::state);
-    for server in state.iter().flat_map(|state| state.servers.values()) {
-        index.add(server.id.as_str(), &server.name);
-    }
-    if let Some(autopilot) = autopilot {
-        for id in override_targets(&autopilot.last_overrides()) {
-            index.add(id.as_str(), "");
-        }
-        for machine in autopilot.capacity().iter().flat_map(|capacity| &capacity.removed) {
-            index.add(machine.id.as_str(), &machine.name);
-            index.departed.insert(machine.id.to_string());
-        }
-    }
     match index.find(id_or_name) {
         // During a failover, the server may be a member that is not known yet.
         Err(ApiError::NotFound(_)) if state.is_some_and(|state| state.is_empty()) => Err(ApiError::NoLeader),
         found => found,
     }
+}
+
+/// Returns the names for messages.
+pub(crate) fn names(context: &Context) -> Names {
+    Names::new(known(context, context.autopilot().ok().as_ref()))
+}
+
+fn known(context: &Context, autopilot: Option<&Autopilot>) -> Vec<ServerName> {
+    let mut known = context.host.names();
+    let Some(autopilot) = autopilot else { return known };
+    let mut add =
+        |id: &ServerId, name: &str, gone| known.push(ServerName::new(id.clone(), name.to_owned(), gone));
+    for server in autopilot.state().servers.values() {
+        add(&server.id, &server.name, false);
+    }
+    for id in override_targets(&autopilot.last_overrides()) {
+        add(id, "", false);
+    }
+    for machine in autopilot.capacity().iter().flat_map(|capacity| &capacity.removed) {
+        add(&machine.id, &machine.name, true);
+    }
+    known
 }
 
 /// Like [`find`], but takes an unknown text for an id, of which autopilot may still have a tombstone.

@@ -126,6 +126,16 @@ impl Endpoint {
         Self { handler, ..self }
     }
 
+    /// Passes the handler's errors through a function.
+    pub(crate) fn map_err(self, map: impl Fn(ApiError) -> ApiError + Clone + Send + Sync + 'static) -> Self {
+        let inner = self.handler;
+        let handler = Arc::new(move |call| {
+            let (response, map) = (inner(call), map.clone());
+            Box::pin(async move { response.await.map_err(map) }) as ResponseFuture
+        });
+        Self { handler, ..self }
+    }
+
     async fn respond(&self, request: Request, gateway: &dyn Gateway) -> Result<Reply, ApiError> {
         let call = match self.body_limit {
             Some(limit) => {

@@ -88,6 +88,7 @@ impl Conditions {
         };
         let is_unmeasured = |it: &ServerState| it.health.reasons.contains(&HealthReason::OnFollower);
         if let Some(leader) = state.leader.as_ref().filter(|_| state.servers.values().any(is_unmeasured)) {
+            let leader = state.server(leader).map_or(leader.as_str(), ServerState::label);
             let text =
                 format!("health is unknown, because this server is a follower; ask the leader, {leader}");
             findings.push(Finding::new(notes::HEALTH_UNKNOWN, text));

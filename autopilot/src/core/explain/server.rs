@@ -202,8 +202,9 @@ fn replacement(state: &State, plan: &Plan, decision: &Decision) -> Option<String
         NodeStatus::Failed => "failed",
         _ => "unhealthy",
     };
-    let zone = state.server(id)?.details.get(ZONE).map(|zone| format!(" (zone {zone})")).unwrap_or_default();
-    Some(format!("Next step: replace {condition} voter {out} with standby {id}{zone}."))
+    let new = state.server(id)?;
+    let zone = new.details.get(ZONE).map(|zone| format!(" (zone {zone})")).unwrap_or_default();
+    Some(format!("Next step: replace {condition} voter {} with standby {}{zone}.", old.label(), new.label()))
 }
 
 /// Capitalizes a phrase and adds a full stop.

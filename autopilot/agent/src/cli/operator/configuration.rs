@@ -5,7 +5,7 @@ use std::fmt::Write;
 use autopilot::input::Kind;
 use autopilot::redact;
 use autopilot_operator::api::autopilot::{AutopilotState, Preview};
-use autopilot_operator::duration;
+use autopilot_operator::{Names, ServerName, duration};
 use clap::Args;
 use serde_json::{Map, Value, json};
 
@@ -257,12 +257,10 @@ pub(super) fn preview(
     let mut lines =
         vec![if changes.is_empty() { "No setting would change." } else { "Settings:" }.to_owned()];
     lines.extend(changes.iter().map(|change| format!("   {change}")));
-    // Replace only long, generated ids with names: a short id may also be a word or a number in the text.
-    let generated = names.iter().filter(|(id, _)| id.len() >= 12);
-    lines.push(generated.fold(plan.to_string(), |text, (id, name)| text.replace(id, name)));
-    let name = |id: &String| names.get(id).unwrap_or(id).clone();
-    let mut voters = voters.iter().map(name).collect::<Vec<_>>();
-    let leader = name(&leader);
+    let names = Names::new(names.into_iter().map(|(id, name)| ServerName::new(id.into(), name, false)));
+    lines.push(names.in_text(&plan.to_string()));
+    let mut voters: Vec<_> = voters.iter().map(|id| names.of(id)).collect();
+    let leader = names.of(&leader);
     voters.sort();
     lines.push(format!(
         "Result: voters {}; leader {leader}; failure tolerance {failure_tolerance}",

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
+use autopilot_operator::Names;
 use autopilot_operator::api::autopilot::Event;
 use autopilot_operator::clock::date_of_unix_ms;
 use clap::Args;
@@ -10,6 +11,7 @@ use serde_json::Value;
 
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
+use crate::cli::names;
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
 
@@ -49,7 +51,8 @@ pub(super) fn events(args: &EventsArgs) -> Result<Outcome, CommandError> {
         Format::Json => Outcome::text(json(&body)),
         Format::Pretty => {
             let events: Vec<Event> = client.decode(&request, &body)?;
-            let lines = events.iter().map(|event| line(event) + "\n");
+            let names = names::fetch(&client);
+            let lines = events.iter().map(|event| line(event, &names) + "\n");
             Outcome::text(heading() + "\n" + &lines.collect::<String>())
         }
     })
@@ -70,13 +73,15 @@ fn follow(
         return Ok(Outcome::default());
     }
     loop {
+        // An event may be about a server that has just joined.
+        let mut names = None;
         for value in client.decode::<Vec<Value>>(request, &body)? {
             let event: Event = serde_json::from_value(value.clone())
                 .map_err(|error| client.malformed(request, &error.to_string()))?;
             last_index = event.index.max(last_index);
             let text = match args.common.format() {
                 Format::Json => value.to_string(),
-                Format::Pretty => line(&event),
+                Format::Pretty => line(&event, names.get_or_insert_with(|| names::fetch(client))),
             };
             if writeln!(out, "{text}").and_then(|()| out.flush()).is_err() {
                 return Ok(Outcome::default());
@@ -99,12 +104,12 @@ fn heading() -> String {
     row(["Time", "By", "What", "Server", "Why"].map(str::to_owned))
 }
 
-fn line(event: &Event) -> String {
+fn line(event: &Event, names: &Names) -> String {
     row([
         date_of_unix_ms(event.time_unix_ms).unwrap_or_else(|| "-".to_owned()),
         sanitize(&event.by),
         sanitize(&event.kind),
-        sanitize(&event.server),
+        sanitize(names.of(&event.server)),
         format!("{} [{}]", sanitize(&event.text), sanitize(&event.reason)),
     ])
 }
@@ -141,7 +146,10 @@ Time                  By            What              Server        Why
 2026-01-02T03:04:05Z  operator      removed           id-1          on request [requested]
 "
         );
-        assert_eq!(fake.requests(), ["GET /v1/agent/autopilot/events?audit&index=0"]);
+        assert_eq!(
+            fake.requests(),
+            ["GET /v1/agent/autopilot/events?audit&index=0", "GET /v1/agent/members"]
+        );
     }
 
     /// An output that fails with a broken pipe after the given number of lines.

@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use autopilot_operator::Names;
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::{Given, Orders, Removed, Stop};
 use autopilot_operator::duration::{self, GoDuration};
@@ -12,6 +13,7 @@ use clap::Args;
 use crate::cli::access::AccessArgs;
 use crate::cli::args::{CommonArgs, FormatArgs, http_client};
 use crate::cli::client::{Client, Method, Request, RequestError};
+use crate::cli::names;
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{Palette, Table, json, sanitize};
 
@@ -142,10 +144,11 @@ pub(super) fn maintenance(args: &MaintenanceArgs) -> Result<Outcome, CommandErro
         let request = request(Method::Delete, "maintenance", server, &args.audit);
         let body = client.fetch(&request)?;
         let mut text = format!("Maintenance of {target} cancelled");
+        let names = names::fetch(&client);
         for window in client.decode::<Orders>(&request, &body)?.maintenance {
             text += &format!(
                 "; that of {} remains",
-                sanitize(window.server.as_deref().unwrap_or("the whole cluster"))
+                sanitize(window.server.as_deref().map_or("the whole cluster", |id| names.of(id)))
             );
         }
         return Ok(Outcome::from_response(args.common.format(), &body, text));
@@ -164,11 +167,11 @@ pub(super) fn list(client: &Client, format: Format) -> Result<Outcome, CommandEr
     let overrides: Orders = client.decode(&request, &body)?;
     Ok(match format {
         Format::Json => Outcome::text(json(&body)),
-        Format::Pretty => Outcome::text(overrides_text(&overrides)),
+        Format::Pretty => Outcome::text(overrides_text(&overrides, &names::fetch(client))),
     })
 }
 
-fn overrides_text(overrides: &Orders) -> String {
+fn overrides_text(overrides: &Orders, names: &Names) -> String {
     let mut lines = Vec::new();
     let short = |time: GoDuration| duration::short(time.0);
     if let Some(pause) = &overrides.paused {
@@ -176,11 +179,12 @@ fn overrides_text(overrides: &Orders) -> String {
     }
     for (label, list) in [("Cordoned", &overrides.cordoned), ("Drained", &overrides.drained)] {
         lines.extend(
-            list.iter().map(|entry| format!("{label}: {}{}", entry.server, attribution(&entry.given))),
+            list.iter()
+                .map(|entry| format!("{label}: {}{}", names.of(&entry.server), attribution(&entry.given))),
         );
     }
     for window in &overrides.maintenance {
-        let target = window.server.as_deref().unwrap_or("the whole cluster");
+        let target = window.server.as_deref().map_or("the whole cluster", |id| names.of(id));
         let when = match window.starts_in.0.is_zero() {
             true => format!("for {} more", short(window.left)),
             false => format!("starts in {}, ends in {}", short(window.starts_in), short(window.left)),
@@ -189,7 +193,10 @@ fn overrides_text(overrides: &Orders) -> String {
     }
     for approval in &overrides.leaving {
         let remaining = short(approval.left);
-        lines.push(format!("Approved to stop: {}, counted as down for {remaining} more", approval.server));
+        lines.push(format!(
+            "Approved to stop: {}, counted as down for {remaining} more",
+            names.of(&approval.server)
+        ));
     }
     if lines.is_empty() {
         lines.push("No operator overrides".to_owned());
@@ -218,19 +225,21 @@ fn request_stop_approval(
 
 /// Exits with 0 if the server may be stopped and with 1 if not.
 pub(super) fn safe_to_stop(args: &StopArgs) -> Result<Outcome, CommandError> {
-    let (check, body) = request_stop_approval(&args.common.client()?, &args.server, &AuditArgs::default())?;
+    let client = args.common.client()?;
+    let (check, body) = request_stop_approval(&client, &args.server, &AuditArgs::default())?;
+    let name = || sanitize(names::fetch(&client).of(&check.server));
     let text = match args.common.format() {
         Format::Json => json(&body),
         Format::Pretty if check.safe => {
-            let tolerance = check.failure_tolerance;
             format!(
-                "Safe: {} may be stopped; failure tolerance will be {tolerance}\n",
-                sanitize(&check.server)
+                "Safe: {} may be stopped; failure tolerance will be {}\n",
+                name(),
+                check.failure_tolerance
             )
         }
         Format::Pretty => {
             let reasons: String = check.reasons.iter().map(|reason| reason_line(reason) + "\n").collect();
-            format!("Not safe: {} must not be stopped now\n{reasons}", sanitize(&check.server))
+            format!("Not safe: {} must not be stopped now\n{reasons}", name())
         }
     };
     Ok(Outcome::text(text).with_code(u8::from(!check.safe)))
@@ -302,10 +311,12 @@ pub(super) fn tombstones(client: &Client, format: Format, palette: Palette) -> R
     if tombstones.is_empty() {
         return Ok(Outcome::line("No removed servers"));
     }
-    let mut table = Table::new(&["ID", "Removed", "By", "Reason"]);
+    let mut table = Table::new(&["ID", "Name", "Removed", "By", "Reason"]);
+    let names = names::fetch(client);
     for tombstone in &tombstones {
         table.row([
             (&tombstone.id).into(),
+            names.get(&tombstone.id).unwrap_or("-").into(),
             (&tombstone.since).into(),
             (&tombstone.by).into(),
             tombstone.reason.sentence().into(),

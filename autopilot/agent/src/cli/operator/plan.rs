@@ -8,6 +8,7 @@ use autopilot_operator::api::autopilot::Explained;
 use autopilot_operator::api::capacity::PlanWithCapacity;
 
 use crate::cli::client::{Client, Method, Request};
+use crate::cli::names;
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
 
@@ -47,7 +48,7 @@ pub(super) fn plan(client: &Client, format: Format) -> Result<Outcome, CommandEr
         return Ok(Outcome::text(json(&body)));
     }
     let plan: PlanWithCapacity = client.decode(&request, &body)?;
-    Ok(Outcome::text(lines(&plan.to_string())))
+    Ok(Outcome::text(lines(&names::fetch(client).in_text(&plan.to_string()))))
 }
 
 /// Replaces control characters but keeps line breaks.
@@ -74,7 +75,7 @@ pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> R
         text.push_str(&format!("Stopped: {reason} [{}]\n", reason.code()));
     }
     text.push_str(&format!("{} done, {} left\n", report.performed.len(), report.left));
-    Ok(Outcome::text(lines(&text)).with_code(code))
+    Ok(Outcome::text(lines(&names::fetch(client).in_text(&text))).with_code(code))
 }
 
 #[cfg(test)]

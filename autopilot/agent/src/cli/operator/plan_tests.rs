@@ -44,7 +44,7 @@ fn plan_prints_steps_and_apply_submits_them() {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(file.path(), &body).expect("write succeeds");
     let outcome = apply(&fake.client(), file.path(), "bob", Format::Pretty).expect("a response");
-    assert_eq!(fake.requests()[1], "PUT /v1/operator/autopilot/plan?by=bob");
+    assert_eq!(fake.requests()[2], "PUT /v1/operator/autopilot/plan?by=bob");
     assert_eq!(serde_json::from_slice::<DryRunPlan>(&fake.last_body()).expect("the plan"), dry_run);
     assert!(text(&outcome).ends_with("[overtaken]\n1 done, 1 left\n"), "{}", text(&outcome));
     assert_eq!(outcome.code, 2, "a step that was due was not performed");

@@ -134,7 +134,7 @@ fn refusal_response(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &
     let state = autopilot.state();
     let others = state.servers.values().filter(|other| other.id != *id && !other.is_undoubted_voter());
     let explanations = others.take(EXPLAINED_SERVERS_MAX).filter_map(|other| {
-        let name = if other.name.is_empty() { other.id.as_str() } else { &other.name };
+        let name = other.label();
         let topic = match other.is_voter() {
             true if other.node_status == NodeStatus::Alive => Topic::Health,
             true => Topic::Removal,

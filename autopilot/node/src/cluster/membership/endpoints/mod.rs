@@ -32,5 +32,5 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::POST, "/v1/operator/raft/transfer-leader", Leader, Operate, raft::transfer_leader)
         .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
         .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);
-    [membership_routes.finish(), lookup_routes.finish()].concat()
+    [membership_routes.finish(), operator.with_names(lookup_routes.finish())].concat()
 }
