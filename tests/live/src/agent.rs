@@ -100,8 +100,10 @@ pub fn free_port() -> u16 {
 /// A server process, running or stopped.
 #[derive(Debug)]
 pub struct Agent {
-    /// The node name, which is also the id.
+    /// The node name.
     pub name: String,
+    /// The server id, by default the name.
+    pub id: String,
     /// The data directory, which is kept across restarts.
     pub data: PathBuf,
     /// HTTP, as `127.0.0.1:port`.
@@ -133,6 +135,7 @@ impl Agent {
         let address = || format!("127.0.0.1:{}", free_port());
         Self {
             name: name.to_owned(),
+            id: name.to_owned(),
             data: dir.join(name),
             http: address(),
             raft: address(),
@@ -163,7 +166,7 @@ impl Agent {
             }
         };
         command.args(example.is_none().then_some("agent"));
-        command.args(["--node-name", &self.name, "--node-id", &self.name, "--data-dir"]).arg(&self.data);
+        command.args(["--node-name", &self.name, "--node-id", &self.id, "--data-dir"]).arg(&self.data);
         command.args(["--raft-addr", &self.raft, "--http-addr", &self.http, "--gossip-addr", &self.gossip]);
         if !self.default_timing {
             command.args(TEST_TIMING);
@@ -195,7 +198,7 @@ impl Agent {
         for address in [&self.http, &self.raft, &self.gossip] {
             assert!(line.contains(address.as_str()), "{line:?} lacks {address}");
         }
-        assert!(line.ends_with(&format!(" id={}", self.name)), "{line}");
+        assert!(line.ends_with(&format!(" id={}", self.id)), "{line}");
     }
 
     /// Returns whether the server is running.

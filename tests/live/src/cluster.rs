@@ -167,7 +167,7 @@ impl Cluster {
                 let Ok(members) = self.members(via) else { continue };
                 let leader = members.iter().find(|member| member.leader).map(|member| member.id.clone());
                 if let Some(index) =
-                    leader.and_then(|id| self.agents.iter().position(|a| a.name == id && a.is_up()))
+                    leader.and_then(|id| self.agents.iter().position(|a| a.id == id && a.is_up()))
                 {
                     return Ok(index);
                 }
@@ -204,6 +204,29 @@ impl Cluster {
                 }
             }
             Ok(())
+        });
+    }
+
+    /// Waits until the running servers are the only members, all are stable, and there is no finding.
+    ///
+    /// # Panics
+    /// On timeout.
+    pub fn wait_until_no_findings(&self, after: &str) {
+        wait_for(&format!("no findings after {after}"), || {
+            let response = self.agents[self.leader()].request("GET", "/v1/operator/autopilot/state", b"")?;
+            let state = response.json();
+            let servers = state["Servers"].as_object().ok_or(&response.body)?;
+            // Some findings wait until a server is stable.
+            let is_stable = |server: &Value| {
+                let stable_for = server["StableFor"].as_str().unwrap_or_default().trim_end_matches('s');
+                stable_for
+                    .parse()
+                    .map_or(stable_for.contains('m') && !stable_for.ends_with('m'), |it: f64| it > 2.5)
+            };
+            if servers.len() != self.running().len() || !servers.values().all(is_stable) {
+                return Err(response.body);
+            }
+            if state["Notes"].is_null() { Ok(()) } else { Err(state["Notes"].to_string()) }
         });
     }
 

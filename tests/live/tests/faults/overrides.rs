@@ -1,31 +1,9 @@
-//! Overrides on a real cluster. They survive a failover, draining the leader loses no write, and a removed server is
-//! notified.
+//! Overrides on a real cluster. A removed server is notified, and an invalid override is refused.
 
 use live_tests::http::{get, request};
 use live_tests::{Cluster, wait_for};
 
-use crate::operators::{expect_failure, with_concurrent_writes};
-
-#[test]
-fn draining_leader_transfers_leadership_and_loses_no_write() {
-    let mut cluster = Cluster::start(3);
-    let drained = cluster.leader();
-    let via = cluster.follower();
-    let name = cluster.agents[drained].name.clone();
-    let refusal = cluster.agents[via].operator(&["safe-to-stop", &name]).expect_err("it is the leader");
-    assert!(refusal.contains("[is-leader]"), "{refusal}");
-
-    with_concurrent_writes(&mut cluster, |cluster| {
-        cluster.agents[via].operator(&["drain", &name, "--why", "new kernel", "--timeout", "60s"]).unwrap();
-        assert_ne!(cluster.leader(), drained, "leadership was not transferred");
-        let member =
-            wait_for("the members", || cluster.members(via)).into_iter().find(|member| member.id == name);
-        assert!(member.is_some_and(|member| !member.voter), "the drained server must remain a non-voter");
-        wait_for("the approval", || cluster.agents[via].operator(&["safe-to-stop", &name]));
-        assert!(cluster.agents[drained].terminate().success());
-    });
-    cluster.assert_writes_replicate("without the drained server");
-}
+use crate::operators::expect_failure;
 
 #[test]
 fn removed_server_is_notified_and_needs_readmission() {
@@ -111,15 +89,4 @@ fn invalid_overrides_get_one_line_errors() {
     }
     let state = get(&cluster.agents[0].url("/v1/operator/autopilot/state")).expect("a response").json();
     assert!(state["DomainTolerance"].is_null(), "no server has a zone");
-}
-
-#[test]
-fn state_shows_zone_failure_tolerance() {
-    let mut cluster = Cluster::start(1);
-    cluster.add("n2", &["--zone", "east"]);
-    cluster.add("n3", &["--zone", "west"]);
-    cluster.wait_until_stable();
-    let printed = cluster.agents[0].operator(&["state"]).unwrap();
-    assert!(printed.contains("Failure Domains To Lose:      1\n"), "{printed}");
-    assert!(printed.contains("   east: 1 of 1 voters healthy, 0 on standby; may be lost\n"), "{printed}");
 }

@@ -1,4 +1,4 @@
-//! Operator workflows: auto-scaling, backups, deployment, packaging, dry runs and rolling restarts.
+//! Operator workflows: auto-scaling, backups, deployment, packaging, dry runs, rolling restarts and the routines of the manual.
 
 mod auto_scaling;
 mod backups;
@@ -7,6 +7,7 @@ mod helm;
 mod package;
 mod preview;
 mod rolling_restart;
+mod routines;
 
 use std::process::Output;
 

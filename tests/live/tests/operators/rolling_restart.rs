@@ -46,7 +46,7 @@ fn restart(cluster: &mut Cluster, name: &str) {
 }
 
 /// Restarts each server that the command asks for, until it exits. Returns their names in order.
-fn complete(rolling: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
+pub(super) fn complete(rolling: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
     let mut order = Vec::new();
     while let Some(name) = rolling.next_server() {
         restart(cluster, &name);

@@ -93,6 +93,7 @@ fn securing_cluster_under_load_loses_no_write() {
         drop(stop);
         writers.into_iter().flat_map(|writer| writer.join().expect("a writer panicked")).collect::<Vec<_>>()
     });
+    cluster.wait_until_no_findings("the migration");
     assert!(acknowledged.len() > 100, "{} writes", acknowledged.len());
     for number in &acknowledged {
         let response =

@@ -54,4 +54,5 @@ fn ca_is_rotated_without_restart() {
     cluster.restart(killed);
     cluster.wait_until_stable();
     cluster.assert_writes_replicate("with the new CA");
+    cluster.wait_until_no_findings("the rotation of the CA");
 }
