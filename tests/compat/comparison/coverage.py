@@ -8,6 +8,8 @@ from pathlib import Path
 REFERENCE = Path(__file__).parents[3] / "docs/reference"
 # The commands that start or restart servers.
 NOT_PLAYED = {"agent", "dev", "watch etcd", "rolling-restart"}
+# This command and its route succeed only during a failed upgrade of an application.
+NOT_FOR_THE_AGENT = "accept-loss"
 
 
 def table_rows(heading: str) -> Iterator[list[list[str]]]:
@@ -32,4 +34,5 @@ def patterns() -> Iterator[str]:
 
 def missing(covered: set[str]) -> list[str]:
     assert any(table_rows("endpoint")) and any(table_rows("parameter")), "the reference has other tables now"
-    return [pattern for pattern in patterns() if not any(re.search(pattern, step) for step in covered)]
+    wanted = (pattern for pattern in patterns() if NOT_FOR_THE_AGENT not in pattern)
+    return [pattern for pattern in wanted if not any(re.search(pattern, step) for step in covered)]
