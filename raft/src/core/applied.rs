@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use raft_types::{LogIndex, ServerId, Time};
+use raft_types::{LogIndex, ServerId, Suffrage, Time};
 
 use super::io::{Effect, Event};
 use super::message::Features;
@@ -81,6 +81,32 @@ impl RaftCore {
     /// Records that a leader, possibly this server, had commit index `commit` at time `at`.
     pub(super) fn record_committed(&mut self, at: Time, commit: LogIndex) {
         self.freshness.record(at, commit, self.applied);
+        self.set_state_index(commit);
+    }
+
+    /// Only the first commit index counts, so that a server which falls behind later still has a state.
+    pub(super) fn set_state_index(&mut self, commit: LogIndex) {
+        if self.state_index.is_none() && commit > LogIndex::ZERO {
+            self.state_index = Some(commit.max(self.commit));
+        }
+    }
+
+    /// At the start, a log that does not reach the admission of this incarnation is only the beginning of a copy.
+    pub(super) fn recall_state_index(&mut self) {
+        let listed = self.configurations.latest_listing(&self.me.id);
+        let was_admitted =
+            listed.is_some_and(|it| it.suffrage != Suffrage::Voter || it.incarnation == self.incarnation());
+        // These follow no leader, and keep their data for an operator to read.
+        if was_admitted || self.fence().is_some() || self.conflict().is_some() {
+            self.set_state_index(self.commit);
+        }
+    }
+
+    /// Whether the state machine holds a state of the cluster, however old. A restarted member has one once it has applied
+    /// what it knew to be committed, and a new or wiped server once it has caught up with a leader.
+    #[must_use]
+    pub fn has_cluster_state(&self) -> bool {
+        self.state_index.is_some_and(|index| self.applied >= index)
     }
 
     /// The latest time for which the state machine has applied everything that the leader had committed by

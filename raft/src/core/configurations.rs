@@ -1,6 +1,6 @@
 //! The history of configurations, computed from the snapshot and the log.
 
-use raft_types::{Configuration, LogIndex, ServerId};
+use raft_types::{Configuration, LogIndex, Server, ServerId};
 
 use super::log::Log;
 use super::message::{Entry, EntryKind, SnapshotMeta};
@@ -12,6 +12,11 @@ use super::summary;
 pub(super) struct Configurations(Vec<(LogIndex, Configuration)>);
 
 impl Configurations {
+    /// Returns a server as the latest configuration that has it lists it.
+    pub(super) fn latest_listing(&self, id: &ServerId) -> Option<&Server> {
+        self.0.iter().rev().find_map(|(_, configuration)| configuration.server(id))
+    }
+
     /// `evicted` and `uncached` hold the configurations that are on disk but not in memory.
     pub(super) fn recompute(
         snapshot: Option<&SnapshotMeta>,

@@ -363,6 +363,7 @@ impl RaftCore {
             leader.commit_due = leader.commit_due.min(due);
         }
         self.commit_through(index);
+        self.set_state_index(index);
         if urgent {
             self.announce_commit();
         }

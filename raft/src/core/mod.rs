@@ -222,6 +222,7 @@ impl RaftCore {
             follower_reads: FollowerReads::default(),
             joint_leader: None,
             freshness: Freshness::default(),
+            state_index: None,
             next_sequence: 1,
             start_index: durable.max(snapshot_last.index),
             lacks_snapshot_header: false,
@@ -236,6 +237,7 @@ impl RaftCore {
             core.start_new_incarnation();
         }
         core.stop_if_fenced();
+        core.recall_state_index();
         core.delay_votes_after_restart();
         core.reset_election_deadline();
         core.finish(effects);

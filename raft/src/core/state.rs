@@ -56,6 +56,8 @@ pub struct RaftCore {
     /// The last leader that this server followed, if it advertised support for joint consensus.
     pub(super) joint_leader: Option<ServerId>,
     pub(super) freshness: Freshness,
+    /// With this index applied, the server [has its cluster's state](RaftCore::has_cluster_state).
+    pub(super) state_index: Option<LogIndex>,
     /// The sequence number of the next outgoing request, which its response carries too.
     pub(super) next_sequence: u64,
     /// The last index of the log at the start, lowered when entries from then are replaced.

@@ -497,6 +497,10 @@ impl Actor {
     }
 
     pub(super) fn serve_reads(&mut self) {
+        // The reader may go on with a stale read.
+        if self.publisher.lacks_cluster_state(&self.core) {
+            self.publish_now();
+        }
         self.reads.serve(self.core.applied_index());
     }
 

@@ -56,6 +56,9 @@ pub struct Metrics {
     /// `None` until that is known for any time. Never later than the last contact, and earlier while this
     /// server catches up.
     pub fresh_as_of: Option<Time>,
+    /// Whether its state machine holds a state of the cluster, however old: it has applied what it knew to be committed
+    /// at its start or, if it is new or was wiped, has once caught up. Until then a stale read would miss data.
+    pub has_cluster_state: bool,
     /// The other members, as the leader sees them; empty elsewhere.
     pub peers: BTreeMap<ServerId, PeerMetrics>,
     /// The incarnation under which it votes and acknowledges entries.
@@ -111,7 +114,7 @@ impl Metrics {
             &self.rivals,
             &self.undecided,
         );
-        (leadership, members, faults, self.restored_index)
+        (leadership, members, faults, self.restored_index, self.has_cluster_state)
     }
 
     /// Whether the log ends with an entry of the current term.
@@ -269,6 +272,7 @@ pub(super) fn collect_metrics(
         configuration_committed: core.configuration_index() <= core.commit_index(),
         last_leader_contact: core.leader_contact(),
         fresh_as_of: core.fresh_as_of(),
+        has_cluster_state: core.has_cluster_state(),
         peers,
         incarnation: core.incarnation(),
         storage_failed: core.storage_failed(),

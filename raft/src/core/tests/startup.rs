@@ -1,5 +1,6 @@
 //! Rebuilding a core from its persistent state.
 
+use super::scripted::*;
 use super::*;
 
 #[test]
@@ -61,4 +62,34 @@ fn startup_prefers_higher_term_snapshot_to_abandoned_restore() {
         |effect: &Effect| matches!(effect, Effect::Persist(w) if w.reset_to == Some(EntryId::new(26, 861)));
     assert!(effects.iter().any(resets), "{effects:?}");
     assert!(start(25).0.is_err(), "entries are missing");
+}
+
+#[test]
+fn restarted_member_has_the_state_once_it_has_replayed_what_was_committed() {
+    let mut server = Scripted::follower(&[1, 1, 1], 3);
+    server.step(Input::Applied { index: LogIndex(2) });
+    assert!(!server.core.has_cluster_state());
+    // A leader that is far ahead takes nothing away.
+    let (term, prev) = (Term(1), EntryId::new(1, 4));
+    server.receive("b", Request::Append { term, prev, entries: Vec::new(), commit: LogIndex(100) });
+    server.step(Input::Applied { index: LogIndex(3) });
+    assert!(server.core.has_cluster_state());
+}
+
+#[test]
+fn beginning_of_a_copy_is_no_state_of_the_cluster() {
+    let new = disk(members(&["b", "c"], &[]), &[1], 2);
+    let mut wiped = disk(three_voters(), &[1], 2);
+    wiped.hard_state.incarnation = Incarnation(7);
+    for persisted in [new, wiped] {
+        let mut server = Scripted::start(persisted);
+        server.step(Input::Applied { index: LogIndex(2) });
+        assert!(!server.core.has_cluster_state());
+        for index in [3, 4] {
+            let (prev, entries) = (EntryId::new(1, index - 1), vec![entry(1, index)]);
+            server.receive("b", Request::Append { term: Term(1), prev, entries, commit: LogIndex(4) });
+            server.step(Input::Applied { index: LogIndex(index) });
+            assert_eq!(server.core.has_cluster_state(), index == 4);
+        }
+    }
 }

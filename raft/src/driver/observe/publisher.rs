@@ -30,6 +30,8 @@ pub(in crate::driver) struct Publisher {
     changed: bool,
     /// Whether a caller or a subscriber lacks the result of the last iteration of the actor.
     is_behind: bool,
+    /// The last published [`Metrics::has_cluster_state`].
+    has_cluster_state: bool,
 }
 
 impl Publisher {
@@ -43,6 +45,7 @@ impl Publisher {
             polled_due: Time::ZERO,
             changed: false,
             is_behind: true,
+            has_cluster_state: false,
         }
     }
 
@@ -55,6 +58,11 @@ impl Publisher {
         self.is_behind = true;
     }
 
+    /// Whether the server has its cluster's state, and the metrics do not show that yet.
+    pub(in crate::driver) fn lacks_cluster_state(&self, core: &RaftCore) -> bool {
+        !self.has_cluster_state && core.has_cluster_state()
+    }
+
     /// The state machine does not wake the actor when it is done, so its progress is polled while it `is_applying`.
     pub(in crate::driver) fn next_wake(&self, is_applying: bool) -> Time {
         if self.is_behind || is_applying { self.due } else { self.due + IDLE_INTERVAL }
@@ -65,6 +73,8 @@ impl Publisher {
     }
 
     pub(in crate::driver) fn publish(&mut self, now: Time, core: &RaftCore, metrics: Metrics) {
+        self.changed |= self.lacks_cluster_state(core);
+        self.has_cluster_state = metrics.has_cluster_state;
         self.polled_due = self.polled_due.clamp(now, now + POLLED_BURST) + POLLED_INTERVAL;
         if !self.changed && now < self.due {
             self.is_behind = self.metrics.replace_without_notifying(metrics);
