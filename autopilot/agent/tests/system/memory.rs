@@ -80,3 +80,28 @@ async fn transaction_with_large_results_is_refused_before_it_is_applied() {
     drop(all);
     assert_eq!(take("large").await.json()["Results"][0]["KV"]["Key"], "large");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upload_that_is_no_archive_is_refused_before_its_end() {
+    const MIB: usize = 512;
+    let cluster = Cluster::start(3).await;
+    for agent in &cluster.agents[..2] {
+        let mut stream = TcpStream::connect(agent.addresses().http).await.expect("the server listens");
+        let (mut from, mut to) = stream.split();
+        let upload = async {
+            let head =
+                format!("PUT /v1/snapshot HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", MIB << 20);
+            to.write_all(head.as_bytes()).await.expect("the connection is open");
+            let piece = vec![b'x'; 1 << 20];
+            for _ in 1..MIB {
+                to.write_all(&piece).await.expect("the connection is open");
+            }
+        };
+        let mut status = [0; 12];
+        tokio::select! {
+            biased;
+            _ = from.read_exact(&mut status) => assert_eq!(&status, b"HTTP/1.1 400"),
+            () = upload => panic!("no response before the last piece"),
+        }
+    }
+}

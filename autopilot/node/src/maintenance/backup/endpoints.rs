@@ -125,9 +125,10 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     let unpacked = spawn_blocking(move || {
         let unpacked = permit.and_then(|permit| Ok((permit, receive(&mut upload, &server)?)));
         if unpacked.is_err() {
-            // Drain the upload, so that the client sees the error and not a broken pipe.
-            let drain = async { while let Some(Ok(_)) = upload.body.frame().await {} };
-            let _ = upload.runtime.block_on(async { tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, drain).await });
+            // The error is sent meanwhile. A client that reads only after its upload would otherwise get a broken pipe.
+            let Upload { mut body, runtime, .. } = upload;
+            let drain = async move { while let Some(Ok(_)) = body.frame().await {} };
+            runtime.spawn(async { tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, drain).await });
         }
         unpacked
     });

@@ -9,6 +9,8 @@ use super::meta::META;
 
 /// A backup has one layer of gzip and a `.snap.gz` two. A crafted file can have endless ones.
 const LAYERS_MAX: usize = 4;
+/// How much is read of a compressed file that does not begin as an archive. It may be an upload of any size.
+const CHECKED_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) enum Content<'a> {
     Tar(Box<dyn Read + 'a>),
@@ -31,7 +33,7 @@ pub(super) fn decompress<'a>(file: impl Read + 'a) -> io::Result<Content<'a>> {
             return Ok(Content::Other(describe(&head).map(str::to_owned)));
         } else {
             // Only gzip's checksum tells a damaged backup from another compressed file.
-            io::copy(&mut whole, &mut io::sink())?;
+            io::copy(&mut whole.by_ref().take(CHECKED_BYTES_MAX), &mut io::sink())?;
             return Ok(Content::Other(describe(&head).map(|text| format!("after gunzip, {text}"))));
         }
     }
