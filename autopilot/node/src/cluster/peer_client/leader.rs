@@ -30,7 +30,7 @@ use crate::network::headers::{CLIENT, CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
 use crate::network::security::caller::{Caller, client_address};
 
 /// How long a request waits for a leader to be elected.
-const LEADER_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a former leader has to respond once its successor is known.
 const SUPERSEDED_WAIT: Duration = Duration::from_secs(1);

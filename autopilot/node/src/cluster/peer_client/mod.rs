@@ -7,4 +7,4 @@ mod leader;
 
 pub(crate) use client::{PeerClient, cluster_of};
 pub(crate) use connector::Peer;
-pub(crate) use leader::{LeaderClient, hops, internal_call, without_wait};
+pub(crate) use leader::{LEADER_WAIT, LeaderClient, hops, internal_call, without_wait};

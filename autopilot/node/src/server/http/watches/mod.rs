@@ -11,22 +11,20 @@ use std::time::Duration;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Reply};
 use raft::{LogIndex, Metrics};
 use tokio::sync::watch::{Receiver, Sender};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::group::INDEX;
 pub(crate) use self::group::{Groups, Source, Watch};
-use crate::cluster::peer_client::without_wait;
+use crate::cluster::peer_client::{LEADER_WAIT, without_wait};
 use crate::cluster::read::{check_sound, staleness};
 use crate::cluster::replica::Replica;
 use crate::network::security::Security;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a read may take, or reads may fail, before the local state is not current.
-const LAG_MAX: Duration = Duration::from_secs(2);
+pub(super) const LAG_MAX: Duration = Duration::from_secs(2);
 /// With one more read, this stays below the 10 s on which lock holders rely.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(7);
-/// How long a watch whose time is up waits for a leader.
-const LAST_READ: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct State {
@@ -44,8 +42,6 @@ pub(crate) struct Watches {
     pub(super) indexes: Endpoint,
     /// Each watch that is not stale has a receiver.
     state: Sender<State>,
-    /// Whether the last attempt to vouch for the watches has failed.
-    lacks_leader: AtomicBool,
 }
 
 async fn wait_for(state: &mut Receiver<State>, condition: impl FnMut(&State) -> bool) -> State {
@@ -55,14 +51,7 @@ async fn wait_for(state: &mut Receiver<State>, condition: impl FnMut(&State) -> 
 impl Watches {
     pub(super) fn new(replica: Arc<Replica>, security: Arc<Security>, endpoints: &[Endpoint]) -> Self {
         let indexes = indexes::endpoint(replica.raft.clone(), endpoints);
-        Self {
-            replica,
-            security,
-            groups: Arc::default(),
-            indexes,
-            state: Sender::default(),
-            lacks_leader: AtomicBool::new(false),
-        }
+        Self { replica, security, groups: Arc::default(), indexes, state: Sender::default() }
     }
 
     /// Serves a watch that is not stale.
@@ -111,6 +100,7 @@ impl Watches {
         let read = || Box::pin(self.read_at_leader(call, endpoint));
         // The jitter spreads out clients that started together.
         let deadline = started + wait + wait.mul_f64(rand::random::<f64>() / 16.0);
+        let has_read = AtomicBool::new(false);
         let follow = async {
             let mut is_new = !first.is_current;
             loop {
@@ -125,6 +115,7 @@ impl Watches {
                     }
                 }
                 let reply = read().await?;
+                has_read.store(true, Relaxed);
                 match reply.header(INDEX).and_then(|index| index.parse::<u64>().ok()) {
                     // A lower index waits for one round, so that a client which never lowers its own does not spin.
                     Some(index) if index == watch.group.index || (is_new && index < watch.group.index) => {}
@@ -137,28 +128,24 @@ impl Watches {
             let call = Arc::new(call.waiting(wait.saturating_sub(started.elapsed()))?);
             Box::pin(cluster.leader.at_leader(&call, endpoint)).await
         };
-        let mut state = self.state.subscribe();
-        let ended =
-            wait_for(&mut state, |it| (it.cut_offs, it.histories) != (first.cut_offs, first.histories));
-        let respond = async {
-            tokio::select! {
-                reply = follow => reply,
-                last = ended => if last.histories == first.histories { Err(ApiError::NoLeader) } else { read().await },
-                () = self.replica.stopping.cancelled() => Err(ApiError::Unavailable("this server is shutting down".to_owned())),
+        let (mut histories, mut cut_offs) = (self.state.subscribe(), self.state.subscribe());
+        let cut_off = async {
+            let mut known = first.cut_offs;
+            loop {
+                known = wait_for(&mut cut_offs, |it| it.cut_offs != known).await.cut_offs;
+                // A watch that has only just begun looks for a leader for as long as a plain read.
+                has_read.store(false, Relaxed);
+                sleep_until(started + LEADER_WAIT).await;
+                if !has_read.load(Relaxed) {
+                    return;
+                }
             }
         };
         tokio::select! {
-            biased;
-            reply = respond => reply,
-            () = self.expired(started + wait + wait / 16) => Err(ApiError::NoLeader),
-        }
-    }
-
-    /// While the leader responds, a late read only waits in its queue.
-    async fn expired(&self, deadline: Instant) {
-        sleep_until(deadline.max(Instant::now()) + LAST_READ).await;
-        while !self.lacks_leader.load(Relaxed) {
-            sleep(INTERVAL / 4).await;
+            reply = follow => reply,
+            _ = wait_for(&mut histories, |it| it.histories != first.histories) => read().await,
+            () = cut_off => Err(ApiError::NoLeader),
+            () = self.replica.stopping.cancelled() => Err(ApiError::Unavailable("this server is shutting down".to_owned())),
         }
     }
 
@@ -211,9 +198,6 @@ impl Watches {
             let (is_confirmed, has_answer) = tokio::join!(confirm, ask);
             if is_idle || is_confirmed {
                 confirmed_at = started;
-            }
-            if !is_idle {
-                self.lacks_leader.store(!is_confirmed && !has_answer, Relaxed);
             }
             failures += 1;
             if is_idle || is_confirmed || has_answer {
