@@ -18,7 +18,7 @@ use super::server::WRITE_TIMEOUT;
 use super::watches::Watch;
 use crate::network::security::caller::client_address;
 use crate::network::security::capacity::{Capacity, Limit};
-use crate::system::memory::{Account, Holder, MemoryBudget, Reservation};
+use crate::system::memory::{Account, Download, Holder, MemoryBudget, Reservation};
 
 /// What axum's extractors accept by default. A route that takes more may stream it.
 const ROUTE_BODY_BYTES_MAX: usize = 2 << 20;
@@ -127,13 +127,37 @@ impl Admission<'_> {
         self.reserve(call, Holder::Proposal, call.body.len()).await
     }
 
+    /// An application's handler runs once, so its read has to wait before that. It does so only if the same request has a
+    /// large response in progress, because small ones never wait.
+    async fn before_download(self, call: &Call) -> Result<Option<Download>, ApiError> {
+        if self.memory.may_be_charged(account_of(call), false) {
+            return Ok(None);
+        }
+        let Some(download) = self.memory.downloads.find(&call.path, &call.query) else { return Ok(None) };
+        self.wait_to_be_charged(call, false).await?;
+        Ok(Some(download))
+    }
+
+    /// Admits the large response to such a read. Waiting with it would hold its memory just as sending it does.
+    fn download(self, call: &Call, awaited: Option<Download>) -> Result<Download, ApiError> {
+        if awaited.is_none() && self.memory.is_at_ceiling(account_of(call)) {
+            return Err(self.refuse(call, |text| {
+                ApiError::Failed(format!("the handler has run, but its response was dropped: {text}"))
+            }));
+        }
+        Ok(awaited.unwrap_or_else(|| self.memory.downloads.add(&call.path, &call.query)))
+    }
+
     /// Serves an endpoint, and reserves the memory of its response until the client has read it.
     pub(super) async fn endpoint<F: Future<Output = Result<Reply, ApiError>>>(
         self,
         call: &Arc<Call>,
+        is_repeatable: bool,
         serve: impl Fn(Arc<Call>) -> F,
     ) -> Result<Reply, ApiError> {
         let _proposal = if call.is_read() { None } else { self.proposal(call).await? };
+        let awaited =
+            if is_repeatable || !call.is_read() { None } else { self.before_download(call).await? };
         let reply = serve(Arc::clone(call)).await?;
         let (account, bytes) = (account_of(call), reply.memory_bytes());
         if bytes <= SMALL_BYTES {
@@ -141,6 +165,11 @@ impl Admission<'_> {
         }
         if !call.is_read() {
             return Ok(reply.holding(self.memory.charge(account, bytes, true)));
+        }
+        if !is_repeatable {
+            return Ok(
+                reply.holding((self.download(call, awaited)?, self.memory.charge(account, bytes, false)))
+            );
         }
         // A stream of events or a backup may last for hours.
         if reply.is_streamed() && account == Account::Operator {
@@ -167,7 +196,7 @@ impl Admission<'_> {
         self,
         mut call: Call,
         request: Request,
-        serve: impl Fn(Request) -> F,
+        serve: impl FnOnce(Request) -> F,
     ) -> Result<Response, ApiError> {
         let (head, mut body) = request.into_parts();
         let (account, is_write) = (account_of(&call), !call.is_read() || !body.is_end_stream());
@@ -180,22 +209,17 @@ impl Admission<'_> {
             body = call.body.clone().into();
         }
         let _proposal = if is_write { self.proposal(&call).await? } else { None };
-        let repeat = (!is_write).then(|| head.clone());
-        let mut response = serve(Request::from_parts(head, body)).await?;
-        if let Some(head) =
-            repeat.filter(|_| is_large(&response) && !self.memory.may_be_charged(account, false))
-        {
-            drop(response);
-            self.wait_to_be_charged(&call, false).await?;
-            response = serve(Request::from_parts(head, Body::empty())).await?;
-        }
+        let awaited = if is_write { None } else { self.before_download(&call).await? };
+        let response = serve(Request::from_parts(head, body)).await?;
         if !is_large(&response) {
             return Ok(response);
         }
+        let download = if is_write { None } else { Some(self.download(&call, awaited)?) };
         // By chunk, because a long response may come from a file.
         let memory = Arc::clone(self.memory);
         let charge = move |data: Bytes| {
-            Bytes::from_owner(Chunk { _reservation: memory.charge(account, data.len(), is_write), data })
+            let reservation = memory.charge(account, data.len(), is_write);
+            Bytes::from_owner(Chunk { _reservation: reservation, _download: download.clone(), data })
         };
         Ok(response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&charge)))))
     }
@@ -203,6 +227,7 @@ impl Admission<'_> {
 
 struct Chunk {
     _reservation: Reservation,
+    _download: Option<Download>,
     data: Bytes,
 }
 
@@ -214,6 +239,8 @@ impl AsRef<[u8]> for Chunk {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
     use axum::http::{Method, StatusCode};
     use futures_util::future::join_all;
     use tokio::time::sleep;
@@ -222,11 +249,12 @@ mod tests {
     use super::super::watches::Groups;
     use super::*;
 
-    struct Server(Arc<MemoryBudget>, Capacity);
+    /// The last field counts the calls of the application's handler.
+    struct Server(Arc<MemoryBudget>, Capacity, AtomicUsize);
 
     impl Server {
         fn new() -> Self {
-            Self(MemoryBudget::new(16 << 20), Capacity::default())
+            Self(MemoryBudget::new(16 << 20), Capacity::default(), AtomicUsize::new(0))
         }
 
         const fn admission(&self) -> Admission<'_> {
@@ -235,13 +263,18 @@ mod tests {
 
         async fn send(&self, call: Call, mib: usize) -> Result<Reply, StatusCode> {
             let serve = |_| std::future::ready(Ok(Reply::text(StatusCode::OK, vec![0; mib << 20])));
-            self.admission().endpoint(&Arc::new(call), serve).await.map_err(|error| error.status())
+            self.admission().endpoint(&Arc::new(call), true, serve).await.map_err(|error| error.status())
         }
 
         async fn route(&self, method: Method, mib: usize) -> Result<Response, ApiError> {
             let routes = axum::Router::new().route("/", axum::routing::get(async move || vec![0; mib << 20]));
-            let serve = |request: Request| routes.clone().call(request).map(|it| Ok(it.expect("infallible")));
-            self.admission().route(Call::new(method, "/", "")?, Request::default(), serve).await
+            let serve = |request: Request| {
+                self.2.fetch_add(1, Relaxed);
+                routes.clone().call(request).map(|it| Ok(it.expect("infallible")))
+            };
+            self.admission()
+                .route(Call::new(method, "/", &format!("mib={mib}"))?, Request::default(), serve)
+                .await
         }
     }
 
@@ -274,6 +307,35 @@ mod tests {
         assert!(matches!(server.route(Method::GET, 4).await, Err(ApiError::Busy(_))));
         assert!(server.route(Method::GET, 0).await.is_ok() && server.route(Method::POST, 0).await.is_ok());
         assert!(tokio::join!(biased; server.route(Method::GET, 4), async { drop(unsent) }).0.is_ok());
+        assert_eq!(server.2.load(Relaxed), 6, "once for each response");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_after_the_handler_does_not_invite_a_retry() {
+        let server = Server::new();
+        let mut unsent = Vec::new();
+        let error = loop {
+            match server.route(Method::GET, 4 + unsent.len()).await {
+                Ok(mut response) => unsent.push(response.frame().await),
+                Err(error) => break error,
+            }
+            assert!(unsent.len() < 8, "the unread responses have no limit");
+        };
+        assert!(!error.may_be_retried() && error.to_string().contains("has run"), "{error}");
+        assert_eq!(server.2.load(Relaxed), unsent.len() + 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endpoint_of_an_application_runs_once() {
+        let (server, call) = (Server::new(), Arc::new(get()));
+        let serve = async |_| {
+            server.2.fetch_add(1, Relaxed);
+            Ok(Reply::text(StatusCode::OK, vec![0; 6 << 20]))
+        };
+        let send = || server.admission().endpoint(&call, false, &serve);
+        let unread = [send().await, send().await, send().await];
+        assert!(tokio::join!(biased; send(), async { drop(unread) }).0.is_ok());
+        assert_eq!(server.2.load(Relaxed), 4);
     }
 
     #[tokio::test(start_paused = true)]
@@ -313,7 +375,7 @@ mod tests {
         };
         let (unread, call) = (server.send(get(), 6).await, Arc::new(get()));
         let (second, ()) =
-            tokio::join!(biased; server.admission().endpoint(&call, &serve), async { drop(unread) });
+            tokio::join!(biased; server.admission().endpoint(&call, true, &serve), async { drop(unread) });
         assert!(second.is_ok());
         assert_eq!(*waits.lock(), [1000, 1]);
     }

@@ -40,6 +40,11 @@ impl NodeGateway {
         Admission { memory: &self.membership.replica.memory, capacity: &self.security.capacity }
     }
 
+    /// Whether the handler is ours, and not an application's.
+    fn is_own(&self, call: &Call) -> bool {
+        self.membership.replica.application.is_builtin_kv_store() || unsupported::is_built_in(call)
+    }
+
     /// Builds the router. The application's own routes get every path that no endpoint has, and run on its
     /// runtime.
     pub(crate) fn router(self, mut endpoints: Vec<Endpoint>, app_routes: Option<(Router, Handle)>) -> Router {
@@ -121,8 +126,10 @@ impl Gateway for NodeGateway {
             self.watches.groups.join(&mut call, endpoint.path);
         }
         let (is_forwarded, is_get) = (hops(&call) > 0, call.method == Method::GET);
-        let serve = |call| async move {
-            self.admission().endpoint(&call, |call| self.dispatch(call, endpoint)).await
+        let serve = |call: Arc<Call>| async move {
+            // The contract of a watch is that its read may be repeated.
+            let is_repeatable = endpoint.place == Place::Watch || self.is_own(&call);
+            self.admission().endpoint(&call, is_repeatable, |call| self.dispatch(call, endpoint)).await
         };
         match if_permitted(&self.security, Arc::new(call), endpoint.permission, serve).await {
             // A forwarding server retries on the plain "no leader" message, so only the server that the client called

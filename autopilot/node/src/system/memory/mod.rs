@@ -9,6 +9,7 @@
 //! | 1 | the log cache, which also takes up to 3 that clients do not use |
 //! | 2 | entries from the leader |
 
+mod downloads;
 mod pool;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,11 +20,14 @@ use std::time::Duration;
 use raft::Raft;
 use tokio::sync::Notify;
 
+pub(crate) use downloads::Download;
+use downloads::Downloads;
 use pool::{Permit, Pool};
 
 /// How often the cache follows the clients' use, while that keeps it small.
 const RESIZE_INTERVAL: Duration = Duration::from_millis(50);
 const CACHE_PARTS: usize = 4;
+const CEILING_SHARES: usize = 4;
 
 /// Who asks for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,7 @@ pub(crate) struct MemoryBudget {
     /// The bytes of each [`Holder`].
     totals: [Arc<AtomicUsize>; 4],
     cache_must_shrink: Notify,
+    pub(crate) downloads: Downloads,
 }
 
 impl MemoryBudget {
@@ -86,6 +91,7 @@ impl MemoryBudget {
             operators: Pool::new(part),
             totals: Default::default(),
             cache_must_shrink: Notify::new(),
+            downloads: Downloads::default(),
         })
     }
 
@@ -111,6 +117,12 @@ impl MemoryBudget {
     pub(crate) fn may_be_charged(&self, account: Account, is_write: bool) -> bool {
         let (pool, client) = self.pool(account, Holder::Response);
         !pool.is_overdrawn_by(client) || (is_write && !pool.has_writes_of(client))
+    }
+
+    /// Whether the account is so far beyond its share that even a response that exists already is dropped.
+    pub(crate) fn is_at_ceiling(&self, account: Account) -> bool {
+        let (pool, client) = self.pool(account, Holder::Response);
+        pool.holds_shares(client, CEILING_SHARES)
     }
 
     pub(crate) async fn wait_to_be_charged(&self, account: Account, is_write: bool) {

@@ -97,7 +97,12 @@ impl Pool {
 
     /// Whether [`Pool::take`] has given the client more than [`Pool::acquire`] ever would.
     pub(super) fn is_overdrawn_by(&self, client: Option<IpAddr>) -> bool {
-        self.held_by(client) > 2 * self.share_max(client)
+        self.holds_shares(client, 2)
+    }
+
+    /// Whether the client holds more than this many times its largest share.
+    pub(super) fn holds_shares(&self, client: Option<IpAddr>, shares: usize) -> bool {
+        self.held_by(client) > shares * self.share_max(client)
     }
 
     pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) {
