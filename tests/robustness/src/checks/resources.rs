@@ -7,7 +7,7 @@ use live_tests::usage::Usage;
 use super::growth::steady_growth;
 use crate::cluster::Cluster;
 use crate::journal::Seconds;
-use crate::plan::Release;
+use crate::plan::{Program, Release};
 
 /// Writes resume about 10 s after space is freed, and a refusal may have waited for 15 s.
 const RECLAIM: Seconds = 30.0;
@@ -25,8 +25,9 @@ fn memory_limit_mb(cluster: &Cluster) -> u64 {
     let code = if cfg!(debug_assertions) { 30 } else { 0 };
     let data =
         if cluster.shape.has_database() { DATABASE_CACHE_MB } else { 2 * (cluster.shape.state_mb + 2) };
+    let process = if cluster.shape.program == Program::Typed { 196 } else { 96 };
     let followers = 10 * cluster.shape.servers().saturating_sub(3) as u64;
-    code + data + 96 + followers
+    code + data + process + followers
 }
 
 impl Resources {

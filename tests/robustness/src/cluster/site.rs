@@ -126,7 +126,8 @@ impl Site {
 
     fn create_server(&self, name: String, logs: &Path) -> io::Result<Server> {
         // The size in docs/operations/sizing.md. The small keys add up to 2 MB.
-        Server::create(&self.root, logs, name, (self.shape.state_mb + 2) * 4_250_000 + 600_000_000)
+        let per_mb = if self.shape.program == Program::Typed { 7_250_000 } else { 4_250_000 };
+        Server::create(&self.root, logs, name, (self.shape.state_mb + 2) * per_mb + 600_000_000)
     }
 
     /// Returns the file to which the backup command adds the path of each backup that it delivers.
