@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use autopilot_node::read::{self, ReadBy, with_freshness, with_source};
 use autopilot_operator::http::params::{Blocking, Consistency};
-use autopilot_operator::http::{ApiError, Call, Reply};
+use autopilot_operator::http::{ApiError, Call, Reply, SMALL_BYTES};
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -79,6 +79,7 @@ impl Read<'_> {
         let confirmed_at = Instant::now().into_std();
         let _permit = node.admit_watch(self.call)?;
         let deadline = started + self.wait_time(blocking, index);
+        let mut is_ahead = index < blocking.index && self.is_uncommitted(blocking.index);
         loop {
             store.wait_for_restore().await;
             if subscription.saw_restore() {
@@ -91,7 +92,16 @@ impl Read<'_> {
                     Err(_) => break,
                 }
             }
-            if Instant::now() >= deadline || timeout_at(deadline, subscription.changed()).await.is_err() {
+            if Instant::now() >= deadline {
+                break;
+            }
+            let until = if is_ahead { deadline.min(Instant::now() + WAIT_AFTER_RESTORE) } else { deadline };
+            if timeout_at(until, subscription.changed()).await.is_err() && !is_ahead {
+                break;
+            }
+            // A stale client's index may be that of a server which is ahead, until this one has heard from the leader.
+            is_ahead = is_ahead && self.is_uncommitted(blocking.index);
+            if is_ahead && read::staleness(node.raft()) + WAIT_AFTER_RESTORE / 2 < started.elapsed() {
                 break;
             }
         }
@@ -137,6 +147,11 @@ impl Read<'_> {
         Ok(current.await?.reply)
     }
 
+    /// On a server that is current, such an index comes from another history.
+    fn is_uncommitted(&self, index: u64) -> bool {
+        index > self.service.node.raft().current_metrics().commit_index.0
+    }
+
     fn wait_time(&self, blocking: Blocking, index: u64) -> Duration {
         // A restore between two requests lowers the index unnoticed.
         let metrics = self.service.node.raft().current_metrics();
@@ -145,19 +160,27 @@ impl Read<'_> {
             // It may have preceded this server's start. A stale client's index may just be another server's.
             _ => metrics.restored_index.max(metrics.start_index),
         };
-        let may_precede_restore = index < blocking.index && blocking.index <= restored_index.0;
+        let is_foreign = self.consistency != Consistency::Stale && self.is_uncommitted(blocking.index);
+        let may_precede_restore =
+            index < blocking.index && (blocking.index <= restored_index.0 || is_foreign);
         let wait = if may_precede_restore { blocking.wait.min(WAIT_AFTER_RESTORE) } else { blocking.wait };
         // Jitter of up to 1/16 of the wait, as in Consul, spreads out clients that started together.
         wait + wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0))
     }
 
     /// Snapshots do not record deletions, so servers disagree about the index of a prefix or a missing key. Unless the
-    /// client has `known` the local index, it gets the leader's, like every other read that is not stale.
+    /// client has `known` the local index, it gets the leader's, like every other small read that is not stale.
     async fn current(&self, known: u64) -> Result<Current, ApiError> {
         let node = &self.service.node;
         let mut local = self.across_elections().await?;
         let is_exact = matches!(self.topic, Topic::Key(_)) && local.reply.status.is_success();
-        if is_exact || local.index == known || self.consistency == Consistency::Stale || node.is_leader() {
+        let is_large = local.reply.memory_bytes() > SMALL_BYTES;
+        if is_exact
+            || is_large
+            || local.index == known
+            || self.consistency == Consistency::Stale
+            || node.is_leader()
+        {
             return Ok(local);
         }
         // Thousands of these may wait for the leader at once.

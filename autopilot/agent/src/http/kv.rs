@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use autopilot_operator::http::{Access, ApiError, Call, Reply};
+use autopilot_operator::http::{Access, ApiError, Call, Reply, SMALL_BYTES};
 use axum::http::StatusCode;
 
 use super::entry::KvEntry;
@@ -16,6 +16,8 @@ use crate::kv::{Command, Outcome, Topic};
 
 /// The path prefix that precedes the key.
 const PREFIX: &str = "/v1/kv/";
+/// The JSON of an entry without its key and value.
+const ENTRY_BYTES: usize = 80;
 
 fn key_of(call: &Call) -> Result<String, ApiError> {
     let key = call.path_after(PREFIX)?;
@@ -41,6 +43,13 @@ pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
 pub(super) fn topic(call: &Call) -> Result<Topic, ApiError> {
     let is_prefix = call.params.flag("keys") || call.params.flag("recurse");
     if is_prefix { key_of(call).map(Topic::Prefix) } else { required_key(call).map(Topic::Key) }
+}
+
+/// Estimates from the local keys whether the response to a read is large.
+pub(super) fn is_large(service: &Service, call: &Call) -> bool {
+    let names = call.params.flag("keys");
+    let size = |key: &str, value: usize| key.len() + if names { 3 } else { ENTRY_BYTES + value / 3 * 4 };
+    topic(call).is_ok_and(|topic| service.store.exceeds(&topic, SMALL_BYTES, size))
 }
 
 /// Reads one key, a prefix, or only key names. With `index`, blocks until there is a change.

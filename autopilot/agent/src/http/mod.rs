@@ -40,6 +40,7 @@ pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
         routes = routes
             .route(Method::GET, path, Place::Watch, keys, kv::read)
             .watch_index(|service, call| service.store.try_index_of(&kv::topic(call).ok()?))
+            .large_if(kv::is_large)
             .route(Method::PUT, path, Place::Leader, keys, kv::put)
             .body_limit(Some(VALUE_BYTES_MAX))
             .route(Method::DELETE, path, Place::Leader, keys, kv::delete);
@@ -47,7 +48,8 @@ pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     for path in ["/v1/session/info/{id}", "/v1/session/list", "/v1/session/node/{name}"] {
         routes = routes
             .route(Method::GET, path, Place::Watch, Permission::View, session::list)
-            .watch_index(|service, _| service.store.try_index_of(&Topic::Sessions));
+            .watch_index(|service, _| service.store.try_index_of(&Topic::Sessions))
+            .large_if(session::is_large);
     }
     routes.finish()
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use autopilot_node::read;
 use autopilot_operator::http::params::Consistency;
-use autopilot_operator::http::{ApiError, Call, Reply};
+use autopilot_operator::http::{ApiError, Call, Reply, SMALL_BYTES};
 
 use super::service::Service;
 use super::session_body::{self, SessionEntry};
@@ -110,6 +110,13 @@ pub(super) async fn destroy(service: Arc<Service>, call: Arc<Call>) -> Result<Re
         service.propose_session(&SessionCommand::Destroy { id }).await?;
     }
     Ok(Reply::json(&call, &true))
+}
+
+/// Estimates from the local sessions whether the response to [`list`] is large.
+pub(super) fn is_large(service: &Service, call: &Call) -> bool {
+    const SESSION_BYTES: usize = 256;
+    !call.path.starts_with("/v1/session/info/")
+        && service.store.sessions().all().nth(SMALL_BYTES / SESSION_BYTES).is_some()
 }
 
 /// Serves `info/:id`, `list` and `node/:name`.

@@ -110,6 +110,27 @@ impl KvStore {
         sizes.take(RESULT_BYTES_MAX / RESULT_OVERHEAD).sum::<usize>().min(RESULT_BYTES_MAX)
     }
 
+    /// Whether the sizes of a topic's keys add up to more than `limit`. `size` gets a key and the length of its value.
+    pub(crate) fn exceeds(&self, topic: &Topic, limit: usize, size: impl Fn(&str, usize) -> usize) -> bool {
+        let prefix = match topic {
+            Topic::Key(key) => {
+                return self
+                    .published
+                    .read()
+                    .entries
+                    .get(key)
+                    .is_some_and(|it| size(key, it.value.len()) > limit);
+            }
+            Topic::Prefix(prefix) => prefix,
+            Topic::Sessions => return false,
+        };
+        let (entries, mut total) = (self.published.read().entries.clone(), 0);
+        entries.with_prefix(prefix).any(|(key, entry)| {
+            total += size(key, entry.value.len());
+            total > limit
+        })
+    }
+
     /// Returns one key. The index is its modify index or, if it is absent, an index no lower than that of its deletion.
     #[must_use]
     pub fn get(&self, key: &str) -> Reading<Option<Entry>> {

@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 
 use super::fixtures::{
-    Cluster, MEMBERS, Response, STATUS_FAILED, get, name, quick_elections, request, send, wait_for,
-    wait_for_status, write,
+    Cluster, MEMBERS, Response, STATUS_FAILED, call, call_ok, get, name, quick_elections, request, send,
+    wait_for, wait_for_status, write,
 };
 
 /// Returns the staleness that a response reports, in milliseconds.
@@ -56,4 +56,37 @@ async fn server_restarted_without_leader_reports_stale_state() {
     assert!(last_contact_ms(&get(&cluster[0], "/v1/kv/k?stale").await) > hundred_years);
     let refused = send(request(&cluster[0], "GET", "/v1/kv/k?stale&max_stale=1h"), "").await;
     refused.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_without_the_state_fails_stale_reads() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.add("new").await;
+    let status = async |path| send(request(&cluster[0], "GET", path), "").await.status;
+    let statuses = tokio::join!(
+        status("/v1/kv/?recurse&stale"),
+        status("/v1/kv/k?stale&index=7&wait=50ms"),
+        status("/v1/session/list?stale"),
+        status("/v1/snapshot?stale"),
+    );
+    assert_eq!(<[_; 4]>::from(statuses), [StatusCode::INTERNAL_SERVER_ERROR; 4]);
+    // These describe the server, not the state.
+    assert_eq!(status("/v1/agent/progress?stale").await, StatusCode::OK);
+    assert_eq!(status("/v1/operator/raft/configuration?stale").await, StatusCode::OK);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_serves_a_large_read_itself() {
+    let cluster = Cluster::start(3).await;
+    let (leader, follower) = (&cluster[0], &cluster[1]);
+    call(leader, "PUT", "/v1/kv/large", vec![b'v'; 100_000]).await.assert_status(StatusCode::OK);
+    for path in ["/v1/kv/large?raw", "/v1/kv/?recurse"] {
+        let own = wait_for(follower, path, |it| it.headers["x-autopilot-read-by"] == "read-index").await;
+        let leaders = call_ok(leader, "GET", path).await;
+        assert!(own.body == leaders.body, "{path}");
+        for name in ["index", "knownleader", "lastcontact", "effective-consistency"] {
+            let name = format!("x-consul-{name}");
+            assert_eq!(own.headers[&name], leaders.headers[&name], "{name}");
+        }
+    }
 }

@@ -1,9 +1,13 @@
 //! Blocking queries.
 
+use std::time::Duration;
+
 use autopilot_agent::Agent;
+use autopilot_node::read::staleness;
+use autopilot_node::testing::support::wait_until;
 use axum::http::StatusCode;
 
-use super::fixtures::{Cluster, call, call_ok, get, request, send, wait_for, write};
+use super::fixtures::{Cluster, call, call_ok, get, quick_elections, request, send, wait_for, write};
 
 async fn wait_for_watches(agent: &Agent, count: usize) {
     let line = format!("\nautopilot_watches {count}\n");
@@ -92,7 +96,9 @@ async fn restore_answers_waiting_and_later_watches() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_fails_without_a_quorum_unless_it_is_stale() {
     let cluster = Cluster::start(3).await;
-    let watch = |mode| send(request(&cluster[2], "GET", &format!("/v1/kv/k?index=1000&wait=10m&{mode}")), "");
+    write(&cluster[0], "1").await;
+    let path = format!("/v1/kv/k?index={}&wait=10m", get(&cluster[2], "/v1/kv/k?consistent").await.index());
+    let watch = |mode| send(request(&cluster[2], "GET", &format!("{path}&{mode}")), "");
     let lose_quorum = async {
         wait_for_watches(&cluster[2], 2).await;
         cluster[1].raft().shutdown().await;
@@ -159,4 +165,50 @@ async fn watchers_of_a_large_prefix_share_a_complete_response() {
         assert!(shared.headers.contains_key("content-length"), "a response of its own would be streamed");
     }
     assert_eq!(names.text(), r#"["k","large"]"#);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn index_of_another_history_ends_a_watch() {
+    let cluster = Cluster::start(3).await;
+    write(&cluster[0], "1").await;
+    let watch = async |server, mode| {
+        let path = format!("/v1/kv/k?raw&index=1000000&wait=10m&{mode}");
+        assert_eq!(get(&cluster[server], &path).await.text(), "1");
+    };
+    tokio::join!(watch(0, ""), watch(0, "stale"), watch(1, ""), watch(1, "stale"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_watch_on_a_removed_server_fails() {
+    let cluster = Cluster::start_with(3, quick_elections).await;
+    let removed = &cluster[2];
+    write(&cluster[0], "1").await;
+    let path = format!("/v1/kv/k?stale&wait=10m&index={}", get(removed, "/v1/kv/k?consistent").await.index());
+    let watch = async || {
+        let response = send(request(removed, "GET", &path), "").await;
+        assert!(response.text().contains("not a cluster member"), "{}", response.text());
+    };
+    tokio::join!(watch(), async {
+        wait_for_watches(removed, 1).await;
+        call(&cluster[0], "DELETE", &format!("/v1/operator/raft/peer?force&id={}", removed.node().id()), "")
+            .await;
+    });
+    watch().await;
+    assert_eq!(get(removed, "/v1/kv/k?raw&stale").await.text(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn short_watch_looks_for_a_leader_like_a_plain_read() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.crash(0).await;
+    cluster.crash(0).await;
+    let is_behind = async || staleness(cluster[0].raft()) > Duration::from_secs(2);
+    wait_until("the server is not current", is_behind).await;
+    tokio::select! {
+        biased;
+        () = tokio::time::sleep(Duration::from_secs(4)) => {}
+        response = send(request(&cluster[0], "GET", "/v1/kv/k?index=1&wait=50ms"), "") => {
+            panic!("the watch gave up before a plain read would: {}", response.text());
+        }
+    }
 }

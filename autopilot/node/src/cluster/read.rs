@@ -12,6 +12,7 @@ use super::status::{self, Status};
 
 /// Consul's header for the requested mode: `leader`, `consistent` or `stale`.
 pub(crate) const EFFECTIVE_CONSISTENCY: &str = "x-consul-effective-consistency";
+pub(crate) const LAST_CONTACT: &str = "x-consul-lastcontact";
 /// The header that holds a [`ReadBy`].
 pub const READ_BY: &str = "x-autopilot-read-by";
 
@@ -56,6 +57,18 @@ pub(crate) fn check_sound(raft: &Raft) -> Result<(), ApiError> {
     }
 }
 
+/// Fails on a server whose state is still being built: it would deny data that exists. A confirmed read needs no such
+/// check.
+pub(crate) fn check_has_state(raft: &Raft) -> Result<(), ApiError> {
+    if raft.current_metrics().has_cluster_state {
+        return Ok(());
+    }
+    check_sound(raft)?;
+    Err(ApiError::Unavailable(
+        "this server does not have the cluster's state yet; retry later or use another server".to_owned(),
+    ))
+}
+
 /// Whether the local state is intact, but is not served because of a fence. An operator can still back it up.
 pub(crate) fn is_only_fenced(raft: &Raft) -> bool {
     Status::of_data(&raft.current_metrics()) == Status::Fenced { is_intact: true }
@@ -64,14 +77,17 @@ pub(crate) fn is_only_fenced(raft: &Raft) -> bool {
 /// Runs `query` once the state has the requested consistency. It may run twice; the last result is returned.
 ///
 /// # Errors
-/// This server does not lead or has no quorum, or `query` fails.
+/// No quorum confirms the read, a stale one finds no state of the cluster on this server, or `query` fails.
 pub async fn read<T>(
     raft: &Raft,
     consistency: Consistency,
     query: impl Fn() -> Result<T, ApiError>,
 ) -> Result<(T, ReadBy), ApiError> {
     match consistency {
-        Consistency::Stale => return Ok((local(raft, query)??, ReadBy::Local)),
+        Consistency::Stale => {
+            check_has_state(raft)?;
+            return Ok((local(raft, query)??, ReadBy::Local));
+        }
         Consistency::Default => {
             let permission = raft.lease_read().await?;
             let result = local(raft, &query)??;
@@ -100,9 +116,7 @@ pub fn with_source(reply: Reply, consistency: Consistency, read_by: ReadBy) -> R
 /// Adds headers that say how fresh the response is.
 pub fn with_freshness(raft: &Raft, reply: Reply) -> Reply {
     let leader = raft.current_metrics().leader.is_some();
-    reply
-        .with_header("x-consul-knownleader", leader)
-        .with_header("x-consul-lastcontact", staleness(raft).as_millis())
+    reply.with_header("x-consul-knownleader", leader).with_header(LAST_CONTACT, staleness(raft).as_millis())
 }
 
 /// The age reported if it is unknown: about 292 years, as in Consul.
@@ -155,7 +169,7 @@ mod tests {
         let only = Server::voter(raft.id().clone(), raft.address().clone());
         raft.bootstrap(Configuration::new(vec![only])).await.expect("a fresh cluster");
         let mut metrics = raft.metrics();
-        let is_leader = metrics.wait_for(|metrics| metrics.role == Role::Leader && metrics.ready);
+        let is_leader = metrics.wait_for(|metrics| metrics.role == Role::Leader && metrics.has_cluster_state);
         is_leader.await.expect("Raft is running");
         raft
     }

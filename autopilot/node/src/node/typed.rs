@@ -84,14 +84,20 @@ impl<S: TypedState> Node<S> {
     /// As [`Node::linearizable_read`].
     pub async fn read<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        self.try_read_stale(query)
+        self.read_local(query)
     }
 
     /// Reads the state as this server has it, which may be out of date.
     ///
     /// # Errors
-    /// The state has diverged or cannot be read, or the cluster was recovered without this server. Ask another one.
+    /// This server is new and has not caught up, or is still replaying its log. Or the state has diverged or cannot be read,
+    /// or the cluster was recovered without this server. Ask another one.
     pub fn try_read_stale<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
+        crate::cluster::read::check_has_state(self.raft())?;
+        self.read_local(query)
+    }
+
+    fn read_local<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
         crate::cluster::read::local(self.raft(), || self.query(query))?
     }
 
@@ -120,7 +126,9 @@ impl<S: TypedState> Node<S> {
         let last_command = &self.server.replica.progress.index;
         let applied =
             || self.raft().current_metrics().applied_index.0.max(last_command.load(Ordering::Acquire));
-        self.wait(|| (applied() >= index.log_index().0).then_some(())).await
+        self.wait(|| (applied() >= index.log_index().0).then_some(())).await?;
+        // Callers go on with a stale read.
+        self.wait_for_cluster_state().await
     }
 
     /// Waits until `query` returns a value, on any server. It first sees the state as [`Node::read`] does, and then
@@ -162,7 +170,7 @@ impl<D: Durable> Node<OnDisk<D>> {
         let is_abandoned = Arc::clone(&caller.0);
         let read = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            node.try_read_stale(|view| {
+            node.read_local(|view| {
                 D::interrupt_when(view, is_abandoned);
                 query(view)
             })

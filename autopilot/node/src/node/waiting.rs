@@ -27,12 +27,26 @@ impl<S> Node<S> {
     pub async fn ready(&self) -> Result<(), ApiError> {
         self.caught_up().await?;
         self.unless_halted(async {
-            while self.server.membership.formats.awaits_first_migration() {
+            let formats = &self.server.membership.formats;
+            while formats.awaits_first_migration() || !self.raft().current_metrics().has_cluster_state {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
             Ok(())
         })
         .await
+    }
+
+    /// Waits until [stale reads](Node::try_read_stale) have a state to read.
+    pub(super) async fn wait_for_cluster_state(&self) -> Result<(), ApiError> {
+        while !self.raft().current_metrics().has_cluster_state {
+            let mut changes = self.raft().status_changes();
+            let has_state = async { changes.wait_for(|it| it.has_cluster_state).await.is_ok() };
+            // Without a leader it may never arrive.
+            if tokio::time::timeout(CONTACT_INTERVAL, has_state).await != Ok(true) {
+                self.linearizable_read().await?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) async fn caught_up(&self) -> Result<(), ApiError> {

@@ -285,3 +285,14 @@ async fn leader_task_starts_again_after_a_restore() {
     assert_eq!(starts.recv().await.expect("a task").propose(&Command::Add).await, Ok(1));
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_read_needs_the_state_of_a_cluster() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = with_local_ports(counter(), directory.path()).start().await.expect("a start");
+    assert_error(node.try_read_stale(|counter| counter.0), "does not have the cluster's state");
+    super::bootstrap(&[&node]).await;
+    node.propose(&Command::Add).await.expect("a write");
+    assert_eq!(node.try_read_stale(|counter| counter.0), Ok(1));
+    node.stop().await;
+}

@@ -80,6 +80,7 @@ impl Access {
 
 type ResponseFuture = Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send>>;
 type IndexFunction = Arc<dyn Fn(&Call) -> Option<u64> + Send + Sync>;
+type Predicate = Arc<dyn Fn(&Call) -> bool + Send + Sync>;
 
 /// A handler with its method, path and requirements.
 #[derive(Clone)]
@@ -97,6 +98,7 @@ pub struct Endpoint {
     body_limit: Option<usize>,
     handler: Arc<dyn Fn(Arc<Call>) -> ResponseFuture + Send + Sync>,
     watch_index: Option<IndexFunction>,
+    is_large: Option<Predicate>,
 }
 
 impl Endpoint {
@@ -104,6 +106,12 @@ impl Endpoint {
     #[must_use]
     pub fn watch_index(&self, call: &Call) -> Option<u64> {
         self.watch_index.as_ref()?(call)
+    }
+
+    /// Calls the function of [`Routes::large_if`], if there is one.
+    #[must_use]
+    pub fn is_large(&self, call: &Call) -> bool {
+        self.is_large.as_ref().is_some_and(|is_large| is_large(call))
     }
 
     /// Runs the handler on this server.
@@ -204,6 +212,7 @@ impl<S: Send + Sync + 'static> Routes<S> {
             body_limit: Some(BODY_BYTES_MAX),
             handler,
             watch_index: None,
+            is_large: None,
         });
         self
     }
@@ -216,6 +225,17 @@ impl<S: Send + Sync + 'static> Routes<S> {
         if let Some(last) = self.endpoints.last_mut() {
             let state = Arc::clone(&self.state);
             last.watch_index = Some(Arc::new(move |call| index(&state, call)));
+        }
+        self
+    }
+
+    /// Tells the [`Place::Anywhere`] or [`Place::Watch`] endpoint added last which responses would exceed
+    /// [`SMALL_BYTES`](super::SMALL_BYTES), by the local state. A follower serves those itself, like `consistent` requests,
+    /// so that they wait for its memory and not for the leader's. The function must not block.
+    pub fn large_if(mut self, is_large: fn(&S, &Call) -> bool) -> Self {
+        if let Some(last) = self.endpoints.last_mut() {
+            let state = Arc::clone(&self.state);
+            last.is_large = Some(Arc::new(move |call| is_large(&state, call)));
         }
         self
     }

@@ -47,12 +47,15 @@ fn large_responses_stream_without_blocking_writes() {
     let names = get(&url).map(|response| response.json());
     assert_eq!(names.map(|names| names.as_array().map(Vec::len)), Ok(Some(VALUES)));
 
-    // The leader dies while the follower is forwarding its response.
-    let mut truncated = request_all_keys(&cluster, follower);
-    truncated.read_exact(&mut vec![0; 100_000]).expect("the start of the response");
+    // The leader dies during two responses. The follower serves its own.
+    let [mut truncated, mut intact] = [leader, follower].map(|server| request_all_keys(&cluster, server));
+    for stream in [&mut truncated, &mut intact] {
+        stream.read_exact(&mut vec![0; 100_000]).expect("the start of the response");
+    }
     let mut cluster = cluster;
     cluster.agents[leader].kill();
     let (complete, size) = read_list(&mut truncated);
     assert!(!complete && size < full_size, "{size} bytes");
+    assert!(read_list(&mut intact).0);
     drop(stalled);
 }

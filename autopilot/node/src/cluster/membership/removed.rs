@@ -1,12 +1,14 @@
 //! Detects this server's removal from its cluster. Raft itself just stops contacting it, so it asks the leader for its
 //! tombstone.
 
+use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::admission::is_requested;
 use super::departure::Stage;
 use super::{Membership, requests};
+use crate::cluster::status::Status;
 use crate::system::ticks;
 
 /// How often a server without a leader, or outside its own configuration, asks whether it was removed.
@@ -17,6 +19,8 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
     while membership.replica.stopping.run_until_cancelled(ticks::next(POLL_INTERVAL)).await.is_some() {
         let metrics = membership.cluster.raft.current_metrics();
         let is_member = metrics.configuration.server(&membership.cluster.id).is_some();
+        let is_outside = membership.status() == Status::NotMember;
+        membership.diagnostics.is_outside.send_if_modified(|known| replace(known, is_outside) != is_outside);
         if is_member && metrics.leader.is_some() {
             *membership.diagnostics.removal_reason.lock() = None;
             continue;

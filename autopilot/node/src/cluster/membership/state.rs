@@ -42,6 +42,8 @@ pub(crate) struct Diagnostics {
     pub(super) bootstrap_objection: Mutex<Option<String>>,
     /// Who removed this server and why, if it knows of a removal.
     pub(crate) removal_reason: Mutex<Option<String>>,
+    /// Whether this server has found itself outside its cluster, so that its state no longer changes.
+    pub(crate) is_outside: tokio::sync::watch::Sender<bool>,
     /// On the leader, the running servers that were refused membership.
     pub(crate) rejected_servers: Mutex<Vec<LockedOut>>,
     /// On the leader, the warning that the cluster has lost voters.

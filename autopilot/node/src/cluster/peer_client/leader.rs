@@ -5,10 +5,9 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply, SMALL_BYTES, params};
+use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply, params};
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header, request};
 use bytes::{Bytes, BytesMut};
@@ -21,13 +20,14 @@ use rand::seq::SliceRandom;
 
 use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
-use crate::cluster::read::{EFFECTIVE_CONSISTENCY, READ_BY};
+use crate::cluster::read::{EFFECTIVE_CONSISTENCY, LAST_CONTACT, READ_BY};
 use crate::cluster::status::Status;
 use crate::compat::cluster::responses;
 use crate::machine::work;
 use crate::network::gossip::{ClusterMismatch, Liveness, MemberView, Members};
 use crate::network::headers::{CLIENT, CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
 use crate::network::security::caller::{Caller, client_address};
+use crate::network::security::capacity::Forward;
 
 /// How long a request waits for a leader to be elected.
 pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ const FORWARDED_HEADERS: [&str; 10] = [
     "x-autopilot-cleared",
     "x-consul-index",
     "x-consul-knownleader",
-    "x-consul-lastcontact",
+    LAST_CONTACT,
     EFFECTIVE_CONSISTENCY,
     READ_BY,
     NOT_APPLIED,
@@ -101,21 +101,11 @@ pub(crate) struct LeaderClient {
     /// The endpoints of this server, for its own requests while it leads.
     local: Arc<RwLock<Vec<Endpoint>>>,
     relay: Arc<Mutex<Relay>>,
-    /// Counts the large responses from other servers. While it rises, the leader's queue for memory moves.
-    large_responses: Arc<AtomicU64>,
 }
 
 impl LeaderClient {
     pub(crate) fn new(raft: Raft, members: Members, peers: PeerClient, own_http: SocketAddr) -> Self {
-        Self {
-            raft,
-            members,
-            peers,
-            own_http,
-            local: Arc::default(),
-            relay: Arc::default(),
-            large_responses: Arc::default(),
-        }
+        Self { raft, members, peers, own_http, local: Arc::default(), relay: Arc::default() }
     }
 
     /// Sets this server's endpoints. They hold this client, so the server clears them when it stops.
@@ -255,11 +245,14 @@ impl LeaderClient {
 
     async fn forward_to_leader(&self, peer: &Peer, call: &Call) -> Result<Reply, ApiError> {
         let wait = call.wait()?;
+        let kind = match (wait.is_zero(), call.is_read()) {
+            (false, _) => Forward::Blocking,
+            (true, true) => Forward::Read,
+            (true, false) => Forward::Write,
+        };
         let permit = match is_internal(call) {
             true => None,
-            false => {
-                Some(self.peers.security.capacity.admit_forward(client_address(call), !wait.is_zero()).await?)
-            }
+            false => Some(self.peers.security.capacity.admit_forward(client_address(call), kind).await?),
         };
         let timeout = wait + wait / 16 + RESPONSE_TIMEOUT;
         let reply = tokio::select! {
@@ -367,9 +360,7 @@ impl LeaderClient {
         response: impl Future<Output = T>,
     ) -> Option<T> {
         if !LONG_PATHS.contains(&&*call.path) {
-            let may_queue = call.is_read() && !is_internal(call);
-            let count = || std::future::ready(may_queue.then(|| self.large_responses.load(Relaxed)));
-            return work::while_advancing(timeout, count, response).await;
+            return tokio::time::timeout(timeout, response).await.ok();
         }
         let count = || async { self.peers.work_of(peer).await.map(|it| it.rows.wrapping_add(it.peer_rows)) };
         Box::pin(work::while_advancing(timeout, count, response)).await
@@ -412,9 +403,6 @@ impl LeaderClient {
         };
         let response = self.within(timeout, peer, call, exchange).await;
         let (parts, body, rest) = response.ok_or_else(|| interrupted(call, to, "timed out"))??;
-        if body.len() > SMALL_BYTES {
-            self.large_responses.fetch_add(1, Relaxed);
-        }
         if parts.headers.contains_key(NOT_APPLIED) {
             let text = String::from_utf8_lossy(&body).into_owned();
             return Err(if responses::is_no_leader(parts.status, &text) {

@@ -81,11 +81,22 @@ impl Limit {
     }
 }
 
+/// What a request does at the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Forward {
+    /// It waits for a change, as the queries of the operator API do.
+    Blocking,
+    Read,
+    Write,
+}
+
 #[derive(Debug)]
 pub(crate) struct Capacity {
     pub(crate) sizes: Sizes,
     watches: Arc<Mutex<Watches>>,
     forwards: Arc<Semaphore>,
+    /// The forwards that reads may take.
+    forwarded_reads: Arc<Semaphore>,
     refusals: Mutex<BTreeMap<Limit, Refusals>>,
 }
 
@@ -112,7 +123,8 @@ impl Default for Capacity {
 impl Capacity {
     fn new(sizes: Sizes) -> Self {
         let forwards = Arc::new(Semaphore::new(sizes.forwards));
-        Self { sizes, watches: Arc::default(), forwards, refusals: Mutex::default() }
+        let forwarded_reads = Arc::new(Semaphore::new(sizes.forwards - sizes.forwards / 10));
+        Self { sizes, watches: Arc::default(), forwards, forwarded_reads, refusals: Mutex::default() }
     }
 
     /// Counts a watch until the result is dropped.
@@ -135,17 +147,24 @@ impl Capacity {
         Ok(WatchPermit { watches: Arc::clone(&self.watches), client })
     }
 
-    /// Waits briefly until a request may open a connection to the leader. Those that block there, as the operator API's
-    /// do, leave a fifth to the others.
+    /// Waits briefly until a request may open a connection to the leader. Those that block there leave a fifth to the others.
+    /// Reads may queue for the leader's memory, so they leave a tenth to writes and renewals.
     pub(crate) async fn admit_forward(
         &self,
         client: IpAddr,
-        blocks: bool,
-    ) -> Result<OwnedSemaphorePermit, ApiError> {
-        if (!blocks || self.forwards.available_permits() > self.sizes.forwards / 5)
-            && let Ok(Ok(permit)) = timeout(FORWARD_WAIT, Arc::clone(&self.forwards).acquire_owned()).await
+        kind: Forward,
+    ) -> Result<(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>), ApiError> {
+        let acquire = async {
+            let read = match kind {
+                Forward::Write => None,
+                _ => Arc::clone(&self.forwarded_reads).acquire_owned().await.ok(),
+            };
+            Arc::clone(&self.forwards).acquire_owned().await.map(|permit| (permit, read))
+        };
+        if (kind != Forward::Blocking || self.forwards.available_permits() > self.sizes.forwards / 5)
+            && let Ok(Ok(permits)) = timeout(FORWARD_WAIT, acquire).await
         {
-            return Ok(permit);
+            return Ok(permits);
         }
         self.record_refusal(Limit::Forwards, client);
         let text =
@@ -246,12 +265,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn blocking_queries_leave_room_for_writes() {
-        let capacity = Capacity::new(Sizes { connections: 8, watches: 6, forwards: 5 });
-        let blocked =
-            futures_util::future::join_all([true; 5].map(|it| capacity.admit_forward(client(1), it))).await;
-        assert_eq!(blocked.iter().flatten().count(), 4);
-        let _write = capacity.admit_forward(client(1), false).await.expect("the last fifth");
-        assert!(capacity.admit_forward(client(1), false).await.is_err_and(|error| error.may_be_retried()));
+    async fn blocking_queries_and_reads_leave_room_for_writes() {
+        let capacity = Capacity::new(Sizes { connections: 8, watches: 6, forwards: 10 });
+        let mut held = Vec::new();
+        for (kind, admitted) in [(Forward::Blocking, 8), (Forward::Read, 1), (Forward::Write, 1)] {
+            let results =
+                futures_util::future::join_all([kind; 10].map(|it| capacity.admit_forward(client(1), it)))
+                    .await;
+            assert_eq!(results.iter().flatten().count(), admitted, "{kind:?}");
+            assert!(results.iter().all(|it| it.as_ref().err().is_none_or(ApiError::may_be_retried)));
+            held.push(results);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Authorizes each request, and serves it on this server or on the leader.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use autopilot_operator::http::params::Consistency;
@@ -15,13 +16,20 @@ use tower_service::Service;
 use super::access::{admit, if_permitted};
 use super::admission::Admission;
 use super::unsupported;
-use super::watches::{Watch, Watches};
+use super::watches::{LAG_MAX, Watch, Watches};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::membership::Membership;
 use crate::cluster::peer_client::{hops, without_wait};
-use crate::cluster::read::staleness;
-use crate::cluster::replica::Replica;
+use crate::cluster::read::{LAST_CONTACT, check_sound, is_only_fenced, staleness};
+use crate::cluster::status::Status;
+use crate::machine::work;
 use crate::network::security::Security;
+
+/// With `stale`, these describe the server itself, so they need no state.
+const ABOUT_THE_SERVER: [&str; 2] = [work::PATH, "/v1/operator/raft/configuration"];
+/// How long a stale watch waits for a state on this server, before the leader responds.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const OUTSIDE: &str = "this server is not a cluster member, so it sees no changes; use another server";
 
 pub(crate) struct NodeGateway {
     security: Arc<Security>,
@@ -65,11 +73,11 @@ impl NodeGateway {
 
     async fn dispatch(&self, call: Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         let call = &call;
-        let Replica { application, config, .. } = &*self.membership.replica;
-        let ClusterClient { leader, raft, .. } = &*self.membership.cluster;
+        let config = &self.membership.replica.config;
+        let leader = &self.membership.cluster.leader;
         leader.refuse_other_clusters(call)?;
         // Consul's parameters are checked only on built-in paths. An application's paths may use them freely.
-        let is_consul_api = application.is_builtin_kv_store() || unsupported::is_built_in(call);
+        let is_consul_api = self.is_own(call);
         if is_consul_api {
             unsupported::refuse(call)?;
         }
@@ -81,41 +89,98 @@ impl NodeGateway {
                 config.datacenter
             )));
         }
-        let is_recent =
-            || call.params.max_stale().map(|limit| limit.is_none_or(|limit| staleness(raft) <= limit));
-        let serves_locally = match endpoint.place {
-            Place::Local => true,
-            Place::LeaderUnlessStale | Place::Anywhere | Place::Watch => {
-                let is_backup_of_fenced =
-                    call.path == "/v1/snapshot" && crate::cluster::read::is_only_fenced(raft);
-                call.params.consistency()? == Consistency::Stale
-                    && (crate::cluster::read::check_sound(raft).is_ok() || is_backup_of_fenced)
-                    && is_recent()?
-            }
-            _ => false,
-        };
-        if matches!(endpoint.place, Place::Anywhere | Place::Watch)
-            && call.params.flag("consistent")
+        match endpoint.place {
+            Place::Local => endpoint.handle(Arc::clone(call)).await,
+            Place::LeaderUnlessStale | Place::Anywhere | Place::Watch => match call.params.consistency()? {
+                Consistency::Stale => self.read_stale(call, endpoint).await,
+                consistency => self.read_current(call, endpoint, consistency).await,
+            },
+            _ => leader.at_leader(call, endpoint).await,
+        }
+    }
+
+    async fn read_current(
+        &self,
+        call: &Arc<Call>,
+        endpoint: &Endpoint,
+        consistency: Consistency,
+    ) -> Result<Reply, ApiError> {
+        let ClusterClient { leader, raft, .. } = &*self.membership.cluster;
+        if let Some(watch) = Watch::of(call) {
+            return self.watches.serve(watch, call, endpoint).await;
+        }
+        // At the leader, a large read would queue where this server cannot see it. The leader's staleness is zero.
+        let is_large =
+            || (Duration::from_nanos(1)..LAG_MAX).contains(&staleness(raft)) && endpoint.is_large(call);
+        if endpoint.place != Place::LeaderUnlessStale
             && call.params.blocking()?.is_none()
+            && (consistency == Consistency::Consistent || is_large())
         {
             match endpoint.handle(Arc::clone(call)).await {
                 Err(error) if error.may_be_retried() => {}
-                response => return response,
+                // It is as current as the leader's response, and its size must not change what clients see.
+                Ok(reply) if consistency == Consistency::Default => {
+                    return Ok(reply.with_header(LAST_CONTACT, 0));
+                }
+                reply => return reply,
             }
         }
-        if serves_locally {
-            let reply = endpoint.handle(Arc::clone(call)).await;
-            // The state may have become too old during a wait.
-            if endpoint.place != Place::Watch || is_recent()? {
-                return reply;
+        leader.at_leader(call, endpoint).await
+    }
+
+    async fn read_stale(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let ClusterClient { leader, raft, .. } = &*self.membership.cluster;
+        let max_stale = call.params.max_stale()?;
+        let is_recent = || max_stale.is_none_or(|limit| staleness(raft) <= limit);
+        let is_sound = check_sound(raft).is_ok() || (call.path == "/v1/snapshot" && is_only_fenced(raft));
+        if !is_sound || !is_recent() {
+            return leader.at_leader(call, endpoint).await;
+        }
+        if !raft.current_metrics().has_cluster_state && !ABOUT_THE_SERVER.contains(&&*call.path) {
+            // Boxed, or every watch would keep the room for it.
+            return Box::pin(self.read_without_state(call, endpoint)).await;
+        }
+        let reply = if Watch::of(call).is_some() {
+            let mut is_outside = self.membership.diagnostics.is_outside.subscribe();
+            // The flag lags behind an admission.
+            let is_removed = |is_outside: &bool| *is_outside && self.membership.status() == Status::NotMember;
+            tokio::select! {
+                biased;
+                reply = endpoint.handle(Arc::clone(call)) => reply,
+                _ = is_outside.wait_for(is_removed) => return Err(ApiError::Unavailable(OUTSIDE.to_owned())),
             }
-            drop(reply);
-            leader.at_leader(&without_wait(call), endpoint).await
-        } else if let Some(watch) = Watch::of(call).filter(|_| !call.params.flag("stale")) {
-            self.watches.serve(watch, call, endpoint).await
         } else {
-            leader.at_leader(call, endpoint).await
+            endpoint.handle(Arc::clone(call)).await
+        };
+        // The state may have become too old during a wait.
+        if endpoint.place != Place::Watch || is_recent() {
+            return reply;
         }
+        drop(reply);
+        leader.at_leader(&without_wait(call), endpoint).await
+    }
+
+    /// Asks the leader, unless the local state arrives first: a restarted server replays its log without one.
+    async fn read_without_state(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let ClusterClient { leader, raft, .. } = &*self.membership.cluster;
+        let (started, wait, mut changes) = (Instant::now(), call.wait()?, raft.status_changes());
+        let ask_leader = async {
+            // A watch polls, because each that waited at the leader would hold a connection to it.
+            if !wait.is_zero() {
+                tokio::time::sleep(wait.min(POLL_INTERVAL)).await;
+            }
+            // This server may become the leader, and the leader may be replaying its own log.
+            leader.at_leader(&without_wait(&Call::clone(call).without("stale")), endpoint).await
+        };
+        tokio::select! {
+            biased;
+            true = async { changes.wait_for(|it| it.has_cluster_state).await.is_ok() } => {}
+            reply = ask_leader => return reply,
+        }
+        if wait.is_zero() {
+            return self.read_stale(call, endpoint).await;
+        }
+        self.read_stale(&Arc::new(call.waiting(wait.saturating_sub(started.elapsed()))?), endpoint).await
     }
 }
 
