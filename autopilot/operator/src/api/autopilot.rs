@@ -499,7 +499,7 @@ pub struct Preview {
     pub names: BTreeMap<String, String>,
     /// The machines that would then be asked for and listed.
     #[serde(default)]
-    pub capacity: super::capacity::Capacity,
+    pub capacity: Capacity,
 }
 
 /// The response of `GET operator/autopilot/restart`: a fresh observation of one server.
