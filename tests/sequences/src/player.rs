@@ -14,7 +14,7 @@ use crate::event::{Event, Gap, Name};
 use crate::healing::Healing;
 use crate::judge::{Judge, Outcome, Verdict, bars};
 use crate::promoter::Defect;
-use crate::scaler::Scaler;
+use crate::scaler::{Boot, Scaler};
 
 const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -26,6 +26,7 @@ const WARM_UP: Duration = seconds(17);
 const SETTLED: Duration = seconds(30);
 /// Until a dead voter is removed.
 const ENDING: Duration = seconds(46);
+const REST_MAX: Duration = seconds(30 * 60);
 const SHORT_REBOOT: Duration = seconds(10);
 const LONG_REBOOT: Duration = seconds(80);
 /// The time from an approval to the stop, and from that to the restart.
@@ -208,6 +209,11 @@ impl<C: Cluster> Player<C> {
             Event::AddInPlaceOf(name) => add(self.start_new(Some(name))),
             Event::AdmitInPlaceOf(name) => admit(self.start_new(Some(name))),
             Event::Move(name) => {
+                if let Some(scaler) = self.script.scaler.as_mut().filter(|it| it.boot == Boot::SameAddress) {
+                    scaler
+                        .predecessors
+                        .retain(|later, first| later.as_str() != name && first.as_str() != name);
+                }
                 self.script.addresses.insert(name.into(), format!("{name}-moved").into());
                 self.start(&name.into());
                 add(self.machine(name))
@@ -306,7 +312,13 @@ impl<C: Cluster> Player<C> {
     pub(crate) fn finish(&mut self) -> Verdict {
         self.stay_busy(Duration::ZERO);
         let ending = if self.script.scaler.is_some() { ENDING * 2 } else { ENDING };
+        let deadline = self.now() + REST_MAX;
         while self.now() < self.script.busy_until + ending {
+            if self.now() > deadline {
+                return Err(
+                    "the cluster does not come to rest: the scaler still waits for a machine".to_owned()
+                );
+            }
             self.wait(seconds(2))?;
         }
         if self.script.judge.is_overwhelmed {

@@ -172,7 +172,8 @@ impl Scaler {
         let Some(wanted) = self.config.wanted_servers.map(|it| it.max(judge.target)) else { return Ok(()) };
         let members = judge.configuration.servers().iter();
         let size = members.filter(|it| judge.running.contains_key(&it.id)).count();
-        let may_keep = self.is_bypassed || !shape.has_target() || !judge.bars.is_empty();
+        let may_be_last_copy = self.predecessors.values().any(|it| self.last_copies.contains(it));
+        let may_keep = self.is_bypassed || may_be_last_copy || !shape.has_target() || !judge.bars.is_empty();
         let says_so = report.findings.iter().any(|it| it.code.starts_with("surplus-"));
         if size == wanted || (size > wanted && may_keep && says_so) {
             return Ok(());

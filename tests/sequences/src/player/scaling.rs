@@ -6,7 +6,7 @@ use autopilot::ServerId;
 use autopilot::core::requests::Request;
 use autopilot::health::MemberReport;
 
-use super::{LEDGER_DELAY, Player, SETTLED, seconds};
+use super::{LEDGER_DELAY, Player, SETTLED, Script, seconds};
 use crate::cluster::{Cluster, NAMES, Statements, number};
 use crate::event::{Event, Name};
 use crate::judge::Verdict;
@@ -26,8 +26,8 @@ impl<C: Cluster> Player<C> {
     pub(super) fn shrink(&mut self) -> Verdict {
         let scaler = self.script.scaler.as_mut().expect("the sequence begins with Scale");
         scaler.config.wanted_servers = Some(self.script.judge.target);
-        // The cluster no longer asks for those machines.
-        scaler.is_bypassed |= !scaler.booting.is_empty();
+        // The scaler may have read a request that the cluster now withdraws.
+        scaler.is_bypassed |= !self.script.involved.is_empty();
         self.cluster.state(Statements { capacity: scaler.config, ..Statements::default() });
         self.stay_busy(Duration::ZERO);
         self.wait(seconds(6))
@@ -102,6 +102,12 @@ impl<C: Cluster> Player<C> {
                 }
             }
         }
+        // A new server with the name or address of a listed one may be on the same machine.
+        for (later, first) in &scaler.predecessors {
+            if scaler.terminated.contains(first) {
+                self.script.judge.listed.insert(later.clone());
+            }
+        }
         self.finish_terminations(&mut scaler)?;
         self.script.scaler = Some(scaler);
         Ok(())
@@ -109,16 +115,20 @@ impl<C: Cluster> Player<C> {
 
     /// Gives a new server the name or address of the one that it replaces, if the provider does that.
     fn reuse_machine(&mut self, scaler: &mut Scaler, name: Name, replaced: &ServerId) {
-        if self.script.starts.contains_key(replaced) || self.script.judge.running.contains_key(replaced) {
+        let Script { addresses, starts, judge, .. } = &self.script;
+        let address = addresses[replaced].clone();
+        let is_used = |id: &ServerId| {
+            starts.contains_key(id)
+                || judge.running.contains_key(id)
+                || scaler.booting.contains_key(id.as_str())
+        };
+        if addresses.iter().any(|(id, at)| *at == address && is_used(id)) {
             return;
         }
         let first = scaler.first_on_machine(replaced).clone();
         match scaler.boot {
             Boot::SameName => self.cluster.set_name(&name.into(), first.as_str()),
-            Boot::SameAddress => {
-                let address = self.script.addresses[replaced].clone();
-                self.script.addresses.insert(name.into(), address);
-            }
+            Boot::SameAddress => _ = self.script.addresses.insert(name.into(), address),
             _ => return,
         }
         scaler.predecessors.insert(name.into(), first);
