@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use autopilot::StablePromoter;
-use autopilot::capacity::CapacityConfig;
+use autopilot::capacity::{Capacity, CapacityConfig};
 use autopilot::promoter::Requirements;
 
 use super::Fleet;
@@ -120,9 +120,7 @@ async fn surplus_voter_needs_no_replacement() {
     let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
     fleet.kill("n3", 4).await;
     fleet.add("n4", 60).await;
-    fleet.revive("n3", 10).await;
-    fleet.autopilot.uncordon("n3").await.unwrap();
-    sleep_secs(30).await;
+    fleet.revive("n3", 40 + Capacity::LISTING_LASTS.as_secs()).await;
     assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("size 3", 4));
     assert!(fleet.finding("surplus-voters").contains("`autopilot leave` on n3"));
     fleet.kill("n2", 50).await;

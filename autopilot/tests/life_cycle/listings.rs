@@ -1,12 +1,16 @@
 //! What follows for a server whose machine was listed for termination.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
 use autopilot::capacity::{Capacity, CapacityConfig};
 use autopilot::overrides::LeaveResponse;
-use autopilot::{Config, StablePromoter};
+use autopilot::{Config, Promoter, StablePromoter};
 
 use super::Fleet;
 use crate::support::fakes::address;
-use crate::support::promoters::take;
+use crate::support::promoters::{proposing, take};
 use crate::support::{id, sleep_secs};
 
 /// Three voters, and the listed standbys n4 and n5.
@@ -56,6 +60,15 @@ async fn listed_standby_stands_in_for_a_dead_voter_until_another_can() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn listed_standby_is_no_fourth_voter_where_there_is_no_swap() {
+    let fleet = shrinking().await;
+    fleet.cluster.atomic(false);
+    fleet.kill("n3", 60).await;
+    assert!(!fleet.votes("n4") && !fleet.votes("n5"));
+    assert_eq!(fleet.finding("surplus-servers"), "");
+}
+
+#[tokio::test(start_paused = true)]
 async fn replaced_server_that_returns_votes_once_its_listing_is_old() {
     let mut fleet = replaced().await;
     fleet.revive("n3", 60).await;
@@ -70,20 +83,30 @@ async fn replaced_server_that_returns_votes_once_its_listing_is_old() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_server_on_a_listed_machine_waits_until_it_is_uncordoned() {
+async fn new_server_on_a_listed_machine_waits_even_if_it_is_uncordoned() {
     let fleet = replaced().await;
     fleet.autopilot.add_server("n9", address("n3")).await.unwrap();
     fleet.revive("n9", 60).await;
-    assert!(fleet.has("n9") && !fleet.votes("n9"));
     fleet.autopilot.uncordon("n9").await.unwrap();
-    sleep_secs(3).await;
-    assert!(fleet.votes("n9"));
+    sleep_secs(15).await;
+    assert!(fleet.has("n9") && !fleet.votes("n9"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_that_costs_tolerance_is_a_finding() {
+    static VOTERS: AtomicUsize = AtomicUsize::new(3);
+    let fleet = Fleet::start(3, 2, proposing(|input| take(VOTERS.load(Relaxed)).changes(input))).await;
+    fleet.state_size(3).await;
+    fleet.state_size(5).await;
+    VOTERS.store(5, Relaxed);
+    sleep_secs(15).await;
+    assert!(fleet.finding("low-tolerance").contains("listed for termination"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn dry_run_of_a_lower_size_names_the_machines() {
     let fleet = Fleet::start(5, 0, take(5)).await;
-    let (promoter, size) = (std::sync::Arc::new(take(3)), CapacityConfig::default().with_wanted_servers(3));
+    let (promoter, size) = (Arc::new(take(3)), CapacityConfig::default().with_wanted_servers(3));
     let preview =
         fleet.autopilot.preview_with_capacity(Config::default(), Some(promoter), size).await.unwrap();
     let listed: Vec<_> = preview.capacity.terminable.iter().map(|it| &it.machine.id).collect();

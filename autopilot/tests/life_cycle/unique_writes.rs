@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use autopilot::StablePromoter;
+use autopilot::capacity::Capacity;
 use autopilot::health::MemberReport;
 use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::membership::Configuration;
@@ -67,9 +68,7 @@ async fn server_with_unique_writes_is_not_told_to_leave_and_is_remembered_if_it_
     fleet.kill("n3", 4).await;
     fleet.add("n4", 60).await;
     fleet.application.report("n3", naming(&["n3"]));
-    fleet.revive("n3", 10).await;
-    fleet.autopilot.uncordon("n3").await.unwrap();
-    sleep_secs(30).await;
+    fleet.revive("n3", 40 + Capacity::LISTING_LASTS.as_secs()).await;
     assert!(fleet.finding("surplus-voters").contains("on n4"));
     fleet.autopilot.leave("n3").await.unwrap();
     sleep_secs(20).await;

@@ -145,10 +145,6 @@ impl<C: Cluster> Player<C> {
             Event::Move(name) => {
                 !runs(name) && scaler.iter().all(|it| !it.terminated.contains(&ServerId::from(name)))
             }
-            // It tells the cluster that the machine stays.
-            Event::Uncordon(name) => {
-                scaler.iter().all(|it| !it.terminating.contains_key(&ServerId::from(name)))
-            }
             Event::Shrink => scaler.iter().any(|it| it.config.wanted_servers > Some(judge.target)),
             Event::LowerTarget => shape.has_target() && judge.target > 1,
             Event::RaiseTarget => shape.has_target(),

@@ -50,6 +50,8 @@ pub(crate) struct Scaler {
     /// The machines that are not healthy yet, and when each comes up.
     pub(crate) booting: BTreeMap<Name, Duration>,
     started: usize,
+    /// Whether the cluster has lacked a quorum, which delays a machine that has booted.
+    had_outage: bool,
     /// The servers whose machines were listed, and when the provider stops each that it has not stopped yet.
     pub(crate) terminated: BTreeSet<ServerId>,
     pub(crate) terminating: BTreeMap<ServerId, Duration>,
@@ -73,6 +75,7 @@ impl Scaler {
             boot,
             booting: BTreeMap::new(),
             started: 0,
+            had_outage: false,
             terminated: BTreeSet::new(),
             terminating: BTreeMap::new(),
             predecessors: BTreeMap::new(),
@@ -84,6 +87,7 @@ impl Scaler {
     }
 
     pub(crate) fn observe(&mut self, judge: &Judge) {
+        self.had_outage |= judge.is_overwhelmed;
         for id in judge.configuration.servers().iter().map(|it| &it.id) {
             if judge.running.contains_key(id) || !self.ran_at.contains_key(id) {
                 self.ran_at.insert(id.clone(), judge.now);
@@ -91,6 +95,15 @@ impl Scaler {
         }
         let overdue = self.ran_at.iter().filter(|(_, at)| **at + MISSING_AFTER <= judge.now);
         self.were_missing.extend(overdue.map(|(id, _)| id.clone()));
+    }
+
+    /// Returns the removed servers whose replacement has joined. Their listing may be too short for the scaler to see.
+    pub(crate) fn may_be_listed(&self, judge: &Judge) -> Vec<ServerId> {
+        let is_member = |id: &ServerId| judge.configuration.server(id).is_some();
+        if !self.booting.keys().any(|name| is_member(&(*name).into())) {
+            return Vec::new();
+        }
+        self.were_missing.iter().filter(|id| !is_member(id)).cloned().collect()
     }
 
     /// Orders a machine, and returns its name. The name decides the zone.
@@ -173,7 +186,10 @@ impl Scaler {
         let members = judge.configuration.servers().iter();
         let size = members.filter(|it| judge.running.contains_key(&it.id)).count();
         let may_be_last_copy = self.predecessors.values().any(|it| self.last_copies.contains(it));
-        let may_keep = self.is_bypassed || may_be_last_copy || !shape.has_target() || !judge.bars.is_empty();
+        // Of several late machines, the cluster cannot tell whether each is one that it has asked for.
+        let may_be_unasked =
+            self.is_bypassed || (self.started > 1 && (self.boot == Boot::Slow || self.had_outage));
+        let may_keep = may_be_unasked || may_be_last_copy || !shape.has_target() || !judge.bars.is_empty();
         let says_so = report.findings.iter().any(|it| it.code.starts_with("surplus-"));
         if size == wanted || (size > wanted && may_keep && says_so) {
             return Ok(());

@@ -121,6 +121,7 @@ fn reconcile(
     let failed = FailedVoters { inputs, input, safety, removal, suspension: suspension.as_ref() };
     let drain_swap = drain::swap(input, safety, &proposed);
     let replacement = failed.replace(&mut proposed, promoter);
+    proposed_changes::refuse_listed_promotion(inputs, input, safety, &mut proposed);
     let mut demotions = failed.demote(promoter);
     demotions.retain(|demotion| !proposed.iter().chain(&removals).any(|other| other.covers(demotion)));
     let optional = OutlierRules { inputs, input, safety, promoter }.candidates(&proposed);

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::core::safety::limits::VOTERS_KEPT;
+use crate::core::safety::listed;
 use crate::model::{Action, Finding, Plan, Reason, ServerState, State};
 use crate::notes;
 
@@ -24,7 +25,10 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     // The promoter may limit the number of voters on purpose, so the standbys that it did not select
     // (`NotWanted`) only count for filling vacancies, and for tolerating one failure.
     let selected = standbys()
-        .filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. }))
+        .filter(|(server, reason)| {
+            listed::is_barred(server)
+                || !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. })
+        })
         .count();
     let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1).max(VOTERS_KEPT));
     let possible = usable.saturating_sub(1) / 2;
@@ -75,6 +79,9 @@ fn cause(server: &ServerState, reason: Option<&Reason>) -> String {
     match reason {
         Some(reason) if server.is_voter() => {
             format!("unhealthy voter {name} keeps its vote ({reason}); {}", hint(reason))
+        }
+        Some(reason) if listed::is_barred(server) => {
+            format!("standby {name} is not promoted ({reason}); wait, or add a server")
         }
         Some(reason) => format!("standby {name} is not promoted ({reason}); {}", hint(reason)),
         None => {

@@ -10,7 +10,7 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::{Safety, stabilization_wait};
-use crate::core::safety::limits;
+use crate::core::safety::{limits, listed};
 use crate::core::update::returning;
 use crate::model::{Action, BlockedBy, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
@@ -292,6 +292,20 @@ pub(super) fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerState,
             let why = if is_promoters_choice { reason.to_string() } else { why.to_owned() };
             *reason = Reason::Replaces { server: voter.id.clone(), why };
         }
+    }
+}
+
+/// Refuses a promotion that would let a listed server raise the quorum, even as the first of two steps. It may still be swapped in.
+pub(crate) fn refuse_listed_promotion(
+    inputs: &Inputs,
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    proposed: &mut [Candidate],
+) {
+    let is_listed =
+        first_promotion(input.state, proposed).is_some_and(|it| safety.evidence.listed.contains_key(&it.id));
+    if is_listed && input.state.voters.len() % 2 == 1 {
+        defer_promotions(inputs, input, proposed, &listed::reason(false));
     }
 }
 

@@ -23,10 +23,7 @@ impl Handler<'_, '_> {
                 return Err(ClusterError::Unsupported { what: "transfer leadership" }.into());
             }
         }
-        Ok(self.leader.overrides.apply(request.clone(), &self.caller.by, now).map(|mut has_changed| {
-            if let OverrideRequest::Uncordon { server } = request {
-                has_changed |= self.leader.run.withdraw_listings(server);
-            }
+        Ok(self.leader.overrides.apply(request.clone(), &self.caller.by, now).map(|has_changed| {
             if has_changed {
                 self.report(
                     request.event(),

@@ -1,7 +1,7 @@
 //! Keeps the cluster from relying on a *listed* server: one whose machine an autoscaler may be terminating.
 //!
 //! A vote beside an even number of others does not raise the quorum, so its loss leaves the cluster as it would have been.
-//! One listed server may cast such a vote, as in place of a dead voter, until another server can. It never counts for a
+//! One listed server may cast such a vote, as after a swap with a dead voter, until another server can. It never counts for a
 //! healthy voter that wants to stop or to give up its vote.
 
 use std::borrow::Cow;
@@ -11,7 +11,7 @@ use raft_types::{ServerId, Time};
 use crate::core::input::evidence::Evidence;
 use crate::model::{BlockedBy, Overrides, Reason, ServerState, State};
 
-const RULE: &str = "its machine was listed for termination in the last 15 minutes; if the machine stays, uncordon the server";
+const RULE: &str = "its machine was listed for termination in the last 15 minutes";
 
 /// Bars the listed servers from voting or leading. The promoter's and the operators' bars must be marked already.
 pub(crate) fn mark(state: &mut State, evidence: &Evidence, now: Time) {
@@ -22,10 +22,13 @@ pub(crate) fn mark(state: &mut State, evidence: &Evidence, now: Time) {
     for server in state.servers.values_mut().filter(|it| evidence.listed.contains_key(&it.id)) {
         let may_vote = allowed.as_ref() == Some(&server.id);
         if server.blocked_by.is_none() && (server.is_voter() || !may_vote) {
-            let reason = Reason::Ineligible { may_vote, rule: RULE.to_owned() };
-            server.blocked_by = Some(BlockedBy { reason, earliest: None });
+            server.blocked_by = Some(BlockedBy { reason: reason(may_vote), earliest: None });
         }
     }
+}
+
+pub(crate) fn reason(may_vote: bool) -> Reason {
+    Reason::Ineligible { may_vote, rule: RULE.to_owned() }
 }
 
 /// Returns whether only its listing bars the server.

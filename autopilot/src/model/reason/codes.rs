@@ -136,7 +136,7 @@ meanings! { Reason {
     Self::SlowDisk { .. } => "slow-disk", "after the stop, every commit would wait for a server that takes more than 1 s to persist an entry",
         remedy: "check that server's disk";
     Self::StopHold { .. } => "stop-hold", "another voter was approved to stop and has not restarted yet, or its machine was listed for termination",
-        remedy: "retry after the restart; if the machine was listed and stays, `uncordon` the server";
+        remedy: "retry after the restart, or add a server";
     Self::Alarm { .. } => "alarm", "the engine reports that the cluster cannot take writes, or a joint configuration is unfinished",
         remedy: "see the finding that the message names";
     Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership is transferred because the leader is `stalled`, `unreachable`, `not-ready` or has `low-disk-space`",

@@ -6,6 +6,7 @@ use raft_types::ServerId;
 
 use super::duration_text::short;
 use super::{HealthReason, Reason};
+use crate::model::Overrides;
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -178,9 +179,15 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             let limit = short(*limit);
             write!(f, "commits would wait for the slow disk of {servers} (more than {limit} per write)")
         }
+        // No approval lasts that long.
+        Reason::StopHold { server, left } if *left > Overrides::LEAVING => write!(
+            f,
+            "{server} was listed for termination, so its vote does not count for another {}; add a server, or wait",
+            short(*left)
+        ),
         Reason::StopHold { server, left } => write!(
             f,
-            "{server} was approved to stop, or listed for termination; that hold ends when it is uncordoned, and at the latest in {}",
+            "{server} was approved to stop; that hold ends when it has restarted or is uncordoned, or in {}",
             short(*left)
         ),
         Reason::Alarm { text, .. } => f.write_str(text),

@@ -108,6 +108,7 @@ impl<C: Cluster> Player<C> {
                 self.script.judge.listed.insert(later.clone());
             }
         }
+        self.script.judge.listed.extend(scaler.may_be_listed(&self.script.judge));
         self.finish_terminations(&mut scaler)?;
         self.script.scaler = Some(scaler);
         Ok(())

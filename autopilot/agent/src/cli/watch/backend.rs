@@ -18,6 +18,7 @@ pub(super) struct ApiBackend {
     /// The running autopilot, if any. It is replaced in each term.
     autopilot: watch::Receiver<Option<Autopilot>>,
     config: Config,
+    wanted_servers: Option<usize>,
     pub(super) metrics: Metrics,
     gauges: Mutex<Gauges>,
     /// The result of the last poll, if etcd responded, and its notes.
@@ -25,10 +26,15 @@ pub(super) struct ApiBackend {
 }
 
 impl ApiBackend {
-    pub(super) fn new(autopilot: watch::Receiver<Option<Autopilot>>, config: Config) -> Arc<Self> {
+    pub(super) fn new(
+        autopilot: watch::Receiver<Option<Autopilot>>,
+        config: Config,
+        wanted_servers: Option<usize>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             autopilot,
             config,
+            wanted_servers,
             metrics: Metrics::new(),
             gauges: Mutex::default(),
             latest: Mutex::default(),
@@ -62,7 +68,9 @@ impl Host for ApiBackend {
             changes: config.changes,
             ..AutopilotSettings::default()
         };
-        Ok(Some((Versioned { value, create_index: 0, modify_index: 0 }, Policy::default())))
+        let mut policy = Policy::default();
+        policy.wanted_servers = self.wanted_servers;
+        Ok(Some((Versioned { value, create_index: 0, modify_index: 0 }, policy)))
     }
 
     async fn store_configuration(&self, _: AutopilotSettings, _: Policy, _: u64) -> Result<bool, ApiError> {

@@ -50,11 +50,11 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let pause = settings.intervals.update.min(Watcher::PAUSE_MAX);
     // Autopilot needs a few rounds beyond the stall timeout to mark a member unhealthy.
     let stall_wait = settings.config.stall_timeout().unwrap_or_default() + pause * 4;
-    let config = settings.config.clone();
+    let (config, wanted_servers) = (settings.config.clone(), settings.wanted_servers);
     let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
     watcher.set_zones(args.zones.load()?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let backend = ApiBackend::new(watcher.runs(), config);
+    let backend = ApiBackend::new(watcher.runs(), config, wanted_servers);
     let api = runtime.block_on(serve::start(args, &backend))?;
     let interrupt = Interrupt::listen()?;
     let mut poll = runtime.block_on(watcher.poll());

@@ -62,7 +62,7 @@ impl FromStr for Subject {
 #[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum MakeError {
     /// An output file exists. Nothing was written.
-    #[error("{} already exists and is not overwritten; move it away, or omit this server", .0.display())]
+    #[error("{} already exists and is not overwritten; move it away, or use another name", .0.display())]
     Exists(PathBuf),
     /// An incomplete CA: one of its certificate and key is present (`there`), and the other is `missing`.
     #[error(

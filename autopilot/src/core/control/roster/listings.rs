@@ -30,13 +30,6 @@ impl Listings {
         self.0.retain(|_, it| it.ended_at.is_none_or(|at| now.since(at) < Capacity::LISTING_LASTS));
     }
 
-    /// Forgets the listings that concern this server, because its machine stays. Returns whether there were any.
-    pub(crate) fn withdraw(&mut self, id: &ServerId, roster: &Roster) -> bool {
-        let before = self.0.len();
-        self.0.retain(|_, listing| !listing.concerns(id, roster));
-        self.0.len() < before
-    }
-
     /// Tells the next round which members may be terminated, and until when.
     pub(crate) fn inform(
         &self,

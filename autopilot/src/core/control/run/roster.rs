@@ -62,6 +62,12 @@ impl Run {
     /// Remembers the terminable machines, and holds back those that are not in the ledger yet.
     fn record_listings(&mut self, capacity: &mut Capacity, now: Time) {
         let before = self.listings.marks();
+        // Nobody has seen a listing that has ended while it was held back.
+        for id in &self.unstored_listings {
+            if capacity.terminable.iter().all(|it| it.machine.id != *id) {
+                self.listings.0.remove(id);
+            }
+        }
         let added = self.listings.record(&capacity.terminable, now);
         self.has_unstored_mark |= self.listings.marks() != before;
         // A run that may not write stores no ledger, and moves no vote either.
@@ -77,11 +83,6 @@ impl Run {
     /// Returns whether the next round lists a machine that the last one has held back.
     pub(crate) const fn can_list_more(&self) -> bool {
         self.are_listings_stored && !self.unstored_listings.is_empty()
-    }
-
-    /// Lets the cluster rely on a server again, although its machine was listed. Returns whether it was.
-    pub(crate) fn withdraw_listings(&mut self, id: &ServerId) -> bool {
-        self.listings.withdraw(id, &self.roster)
     }
 
     /// Does all that must follow a round: [`Run::track`], [`Run::decided`] and [`Run::end_holds`]. Returns the capacity,
