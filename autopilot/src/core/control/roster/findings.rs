@@ -64,7 +64,8 @@ impl Roster {
         let stays = |it: &&RosterEntry| {
             round.is_stated_for(it)
                 && round.member(it).is_some_and(|it| it.is_stable(round.inputs.now))
-                && !round.evidence.listed.contains_key(&it.machine.id)
+                // One that was listed may be about to go, unless it only has the name or address of such a server.
+                && (it.slot == Slot::Pending || !round.evidence.listed.contains_key(&it.machine.id))
                 && capacity.terminable.iter().all(|listed| listed.machine.id != it.machine.id)
         };
         let (count, wanted) = (self.0.values().filter(stays).count(), round.servers_min());
