@@ -1,77 +1,34 @@
-//! Checks autopilot's documentation against the code. `UPDATE_DOCS=1` rewrites the generated sections.
+//! Checks autopilot's documentation against the code. The node's defaults are checked in `autopilot-operator`.
 
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use autopilot::Config;
+use serde_json::Value;
 
-/// Descriptions of the top-level settings. The others are in groups.
-const TOP_LEVEL: [(&str, &str); 5] = [
-    ("cleanup_dead_servers", "whether dead servers are removed without a request"),
-    ("last_contact_threshold", "a server without leader contact for longer than this can be unhealthy"),
-    ("max_trailing_logs", "a server that trails the leader by more entries than this can be unhealthy"),
-    (
-        "min_quorum",
-        "no step leaves fewer voters, except for a departure or a replaced voter; with 0, automatic removals keep [the floor](#limits)",
-    ),
-    ("server_stabilization_time", "how long a server must be healthy before it is promoted"),
-];
-
-fn top_level_table() -> String {
-    let config = serde_json::to_value(Config::default()).unwrap();
-    let rows =
-        TOP_LEVEL.map(|(key, meaning)| format!("| `{key}` | {} | {meaning} |\n", format_value(&config[key])));
-    format!("| tunable | default | meaning |\n|---|---|---|\n{}", rows.concat())
-}
-
-fn group_table() -> String {
-    let config = serde_json::to_value(Config::default()).unwrap();
-    let reference = serde_json::to_value(Config::reference()).unwrap();
-    let mut rows = String::new();
-    for (key, value) in config.as_object().unwrap() {
-        let Some(group) = value.as_object() else {
-            assert!(TOP_LEVEL.iter().any(|(name, _)| name == key), "{key} is in no table");
-            continue;
-        };
-        for (inner, value) in group {
-            let (value, reference) = (format_value(value), format_value(&reference[key][inner]));
-            writeln!(rows, "| `{key}.{inner}` | {value} | {reference} |").unwrap();
+/// Returns each setting's path, such as `removal.budget`, and its value as the manual prints it.
+fn settings(path: &str, value: &Value) -> Vec<(String, String)> {
+    let text = match value {
+        Value::Object(group) => {
+            return group.iter().flat_map(|(key, value)| settings(&format!("{path}.{key}"), value)).collect();
         }
-    }
-    format!("| tunable | default | `Config::reference()` |\n|---|---|---|\n{rows}")
-}
-
-fn format_value(value: &serde_json::Value) -> String {
-    match value {
-        serde_json::Value::Null => String::from("-"),
-        serde_json::Value::String(text) => text.clone(),
+        Value::Null => String::from("unset"),
+        Value::String(text) => text.clone(),
         other => other.to_string(),
-    }
-}
-
-/// Replaces the text between the markers of the section `name`.
-fn replace_section(text: &str, name: &str, section: &str) -> String {
-    let (start, end) = (format!("<!-- generated: {name} -->\n"), format!("<!-- end: {name} -->\n"));
-    let (before, rest) = text.split_once(&start).unwrap_or_else(|| panic!("no section {name}"));
-    let (_, after) = rest.split_once(&end).unwrap_or_else(|| panic!("section {name} has no end marker"));
-    format!("{before}{start}\n{section}\n{end}{after}")
+    };
+    vec![(path.trim_start_matches('.').to_owned(), text)]
 }
 
 #[test]
 fn documentation_lists_every_default() {
-    check_page("design/autopilot.md", &[("first", top_level_table()), ("others", group_table())]);
-}
-
-fn check_page(page: &str, sections: &[(&str, String)]) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
-    let text = std::fs::read_to_string(&path).unwrap();
-    let expected =
-        sections.iter().fold(text.clone(), |text, (name, section)| replace_section(&text, name, section));
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path, expected).unwrap();
-    } else {
-        assert_eq!(text, expected, "run `UPDATE_DOCS=1 cargo test -p autopilot documentation`");
-    }
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/settings.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    let (_, table) = page.split_once("| field and file key | HTTP key | library |").expect("the table");
+    let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
+    let rows = rows.map(|row| row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect::<Vec<_>>());
+    let documented: BTreeMap<_, _> = rows.map(|cells| (cells[1].to_owned(), cells[3].to_owned())).collect();
+    let defaults = settings("", &serde_json::to_value(Config::default()).unwrap());
+    assert_eq!(documented, BTreeMap::from_iter(defaults), "update docs/reference/settings.md");
 }
 
 /// The contents of all files below `dir`.

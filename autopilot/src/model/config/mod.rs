@@ -39,7 +39,10 @@ pub struct Config {
     /// promoted long before it can help to commit entries. The entries in flight to each server are added to its limit,
     /// except under [`HealthRules::Hashicorp`].
     pub max_trailing_logs: u64,
-    /// No step reduces the number of voters below this, except for a server's departure. Default: 0.
+    /// The fewest voters that autopilot leaves on its own. Default: 0.
+    ///
+    /// It does not hold back a departure, such as a leave, an approved stop or a request to remove that server. Nor does
+    /// it keep a failed voter that has been replaced, or whose address a new server has taken.
     ///
     /// Any other value implies [`VoterFloor::MinQuorum`], so a low one allows more removals than 0. To keep the stable size
     /// as well, choose [`VoterFloor::StableSize`].
@@ -92,6 +95,19 @@ impl Config {
 
     /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, a voter is removed after being
     /// dead for `server_stabilization_time` as long as a quorum remains, and there are no rate limits.
+    ///
+    /// It differs from the default in these fields:
+    ///
+    /// | fields | value |
+    /// |---|---|
+    /// | `health.bad_samples`, `health.samples` | 1 |
+    /// | `health.recovery_percent` | 100 |
+    /// | `health.flap_limit`, `health.joining`, `health.suspension` | 0 |
+    /// | `removal.floor_from_size`, `removal.swap` | false |
+    /// | `removal.voter_after` | unset |
+    /// | `removal.budget`, `removal.cool_down`, `changes.max` | 0 |
+    ///
+    /// These values also imply [`HealthRules::Hashicorp`], [`VoterFloor::MinQuorum`] and no limit on leadership transfers.
     #[must_use]
     pub fn reference() -> Self {
         Self {

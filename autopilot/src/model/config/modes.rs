@@ -3,18 +3,23 @@
 use serde::{Deserialize, Serialize};
 
 /// The modes in effect. Each is chosen with the method of `Builder` that has its name. Otherwise other settings imply it.
+///
+/// `Autopilot::modes` returns them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Modes {
     /// Implied: `Hashicorp` if the health settings equal [`HealthPolicy::reference`](super::HealthPolicy::reference), apart
     /// from `witnesses`.
     pub health_rules: HealthRules,
-    /// Implied: `StableSize` if `removal.floor_from_size` is set and `min_quorum` is 0. `removal.only_when_replaced` always
-    /// selects it. With none of the three, `Builder::fallback_voter_floor` decides.
+    /// Implied: `MinQuorum` if `min_quorum` is above 0, and else `StableSize` if `removal.floor_from_size` is set. With
+    /// neither, `Builder::fallback_voter_floor` decides: its default is `MinQuorum`, and the node passes `Three`.
+    ///
+    /// `removal.only_when_replaced` selects `StableSize` whatever is chosen, and also keeps an even number of voters.
     pub voter_floor: VoterFloor,
     /// Whether optional leadership transfers are limited to two in 20 minutes. Implied: unless `changes.max` is 0.
     pub transfer_limit: bool,
-    /// Whether a standby replaces a failed voter ahead of the reconcile interval. Implied: unless that interval was set.
+    /// Whether each step runs when it is due, ahead of the reconcile interval. Implied: on, but off after any call of
+    /// `Builder::reconcile_interval`, or with an interval other than 10 s.
     pub fast_repair: bool,
 }
 
@@ -27,6 +32,7 @@ pub enum HealthRules {
     /// below three voters after a failure.
     Full,
     /// None of that, as in hashicorp/raft-autopilot. A server that is reported as having left is removed even if it runs.
+    /// A failed voter keeps its vote until the promoter or a removal takes it.
     Hashicorp,
 }
 
