@@ -64,9 +64,9 @@ pub struct Config {
     /// keep up. Applied entries by which the log on disk grows with a large state do not count. Default 512 MiB; at least 1,
     /// and at least twice `snapshot_threshold_bytes`.
     pub log_bytes_max: usize,
-    /// Serve [`RaftCore`](crate::core::RaftCore) lease reads without a quorum round trip. Default false. A server with
-    /// this setting promises its leader not to vote for about an election timeout. A leader without the promises of a quorum
-    /// reads through a quorum.
+    /// Serve [`RaftCore`](crate::core::RaftCore) lease reads without a quorum round trip. Default false; `autopilot-node`
+    /// turns it on. A server with this setting promises its leader not to vote for about an election timeout. A leader
+    /// without the promises of a quorum reads through a quorum.
     pub lease_reads: bool,
     /// Maximum clock drift between two servers, in thousandths; shortens the lease. Default 50; below 500.
     /// With more drift, lease reads may be stale without being detected. A hypervisor that freezes a guest

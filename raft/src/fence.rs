@@ -1,18 +1,62 @@
 //! Decides which of two sides continues. It reads no clock and does no I/O.
 //!
 //! A recovery or rolled-back disks can leave two *sides*, whose logs begin alike and then differ. A *fence* stops one of
-//! them: its servers keep their data, but do not lead, vote or acknowledge. When servers meet, each shows its [`Side`], and
-//! [`Side::after_meeting`] gives the verdict. Both keep the fence with the highest [`Reason`], so all servers agree in
-//! whatever order they meet. Without proof there is no fence, until an operator [chooses](Side::kept).
-//!
-//! **No verdict stops a side that has a quorum and is *in use***, unless it is a proven copy of a side that is in use too. A
-//! recovered side is in use once it has a client's write. The original is if it has acknowledged one since the split, and
-//! since its servers last started. Such a side withholds the fence, and the two are *undecided*: both serve, until an
-//! operator chooses.
+//! them: its servers keep their data, but do not lead, vote or acknowledge. When servers meet, each shows its [`Side`], with
+//! the [`History`] of its log, and [`Side::after_meeting`] gives the verdict.
 //!
 //! The application passes the result of `Raft::side` to `Raft::meet` of other servers, at least of those in
-//! `Metrics::rivals`, as `autopilot-node` does. If it does not, a server is fenced once a member refuses it as part of a
-//! cluster that [replaces](Side::replaces) its own.
+//! `Metrics::rivals`, and calls `Raft::record_acknowledgements`. `autopilot-node` records them when it meets a related
+//! cluster, after a leave, and every 30 s while the log grows. Without meetings, a server is fenced once a member refuses it
+//! as part of a cluster that [replaces](Side::replaces) its own; a node first waits 30 s for a meeting.
+//!
+//! # The verdict
+//!
+//! The first row that applies decides. A node considers a [`Contact`] to have lasted after 10 s.
+//!
+//! | [`Reason`] | condition | fenced side |
+//! |---|---|---|
+//! | `Chosen` | an operator has [kept](Side::kept) one side; the latest choice counts | the other, and every other that parts at the same index |
+//! | `Copy` | the original has a quorum by the time the contact has lasted, and its log records that the recovered server stored later entries or had left | the recovered one |
+//! | `Recovered` | the recovered side has had a leader, and the original meets it at a known address. A server that a later recovery has fenced counts too | the original |
+//! | `Moved` | the original has a quorum, and the recovery took place at a new address or has never had a leader | the recovered one, once the contact has lasted |
+//!
+//! The third row requires a leader and a known address, because a copy of a disk that is recovered for a test must not stop
+//! production. After a rejoin, the addresses of the side that the server [has left](Side::has_left) no longer count as known.
+//!
+//! Terms, random ids and the age of a process say nothing about which side has the writes. So without proof there is no
+//! fence, as after a rollback or two separate recoveries, and each side that has a quorum serves. A rollback is noticed
+//! reliably if there have been at most 256 leaders since. A server that crashes forgets that its last entries were
+//! committed, so a rollback of only those goes unnoticed, and a count of its entries or writes may be a range.
+//!
+//! # Sides in use
+//!
+//! **No verdict stops a side that has a quorum and is *in use***, unless it is a proven copy of a side that is in use too.
+//! Such a side withholds the fence, and the two are *undecided*. Its server logs an error, lists the other side in
+//! `Metrics::undecided`, and as a leader appends a barrier that tells its followers. Both sides then serve, until
+//! [`Side::kept`] or `Raft::supersede` fences one.
+//!
+//! * A recovered side is in use once it has a client's write. Entries from before release 0.1.5 count as writes.
+//! * The original is in use if it has acknowledged one since the split, and since its servers last started. An election, or
+//!   one server that is cut off, does not end that. A server without a leader for 25 election timeouts no longer counts.
+//! * Every command is a write, except those that autopilot and the node write by themselves, with the extensions `APLEDGR1`,
+//!   `APc1` or `APi1`. A restore is one too. Small commands that a node packs into one entry count as one.
+//!
+//! Addresses and timers can only guess which side is right. A wrong guess against an idle side costs nothing, but one
+//! against a side with clients stops them, and then serves old data. Letting the side with more writes win would be another
+//! guess, so use only withholds a fence and never causes one. The price is that lost servers which clients reach before
+//! they meet the recovered cluster keep serving, until an operator chooses.
+//!
+//! # How fences spread
+//!
+//! A fenced cluster cannot commit, so the decision cannot live in either log. Each server keeps the fences that it knows in
+//! its snapshot store, and for each pair of clusters the highest [`Reason`] wins. Servers therefore agree in whatever order
+//! they meet, and a quorum with proof releases a follower that yielded on its own. Opposite fences of equal rank cancel
+//! out: if operators keep both sides at once, either one side continues, or a command fails and both serve. After a
+//! rollback both sides have one id, so a choice names the histories to keep and to drop, and each server derives its own
+//! fence from that.
+//!
+//! A server [rejoins](Side::side_to_join) the side that it was fenced for, or a later recovery of it. A server without a
+//! fence needs exactly one other side that serves.
 
 use raft_types::{ClusterId, History, Incarnation, LogIndex, Relation, ServerId, Term};
 use serde::{Deserialize, Serialize};

@@ -15,6 +15,9 @@
 //! finds no match in the log. The entry depends only on the last entry: survivors with equal logs recover to
 //! the same one, and otherwise the survivor that would have won an election is ahead.
 //!
+//! **The new cluster id** is derived from the old one, the last entry and the members, so a repetition gives the same id. It
+//! shows its ancestor. [`detach_cluster`] gives the data an unrelated id instead.
+//!
 //! **Lost servers that return** are [fenced](crate::fence) once a member responds to them as part of the recovered
 //! cluster.
 //!

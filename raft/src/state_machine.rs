@@ -75,6 +75,9 @@ pub trait StateMachine: Send + 'static {
     /// before `snapshot`, and both before and after `restore`. The checkpoint before a restore is at index 0, so
     /// that a restore need not be atomic.
     ///
+    /// It is a separate call because a wrapper such as [`sessions`](crate::sessions) learns the responses only after
+    /// `try_apply`, and must store them in the same transaction. It also lets the server record entries that are not commands.
+    ///
     /// # Errors
     /// As for [`StateMachine::try_apply`].
     fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
@@ -91,6 +94,9 @@ pub trait StateMachine: Send + 'static {
     ///
     /// The writer may be slow: it runs on its own thread, concurrently with later commands.
     /// [`Config::snapshot_threshold`](crate::Config::snapshot_threshold) controls how often.
+    ///
+    /// Serialize deterministically, for example maps in key order. An interrupted transfer to a follower resumes only with a
+    /// byte-identical snapshot.
     ///
     /// A panic here has the same effect as in [`StateMachine::apply`]; a panic in the writer only fails the
     /// snapshot.

@@ -4,6 +4,9 @@
 //! are aggregated, unless each has its own recorder
 //! ([`Executor::with_recorder`](crate::Executor::with_recorder)). Durations are in milliseconds, as in
 //! hashicorp/raft.
+//!
+//! With those names and units, existing dashboards work. `Raft::metrics` alone would provide only current values, and no
+//! distributions. No feature disables reporting, because without a recorder each report costs one atomic load.
 
 #![allow(clippy::disallowed_methods, reason = "measures what the driver does")]
 

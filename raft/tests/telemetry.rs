@@ -153,7 +153,7 @@ async fn server_reports_milliseconds_to_its_own_recorder() {
 
 #[test]
 fn every_metric_is_documented() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/design/raft.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
     let text = std::fs::read_to_string(path).unwrap();
     let kind = |kind| match kind {
         Kind::Counter => "counter",

@@ -4,6 +4,12 @@
 //! [`Config::apply_stall_limit`] it transfers leadership to a voter that has applied everything. If the other
 //! voters are busy with the same slow command, none qualifies and the leader stays.
 //!
+//! Stepping down unconditionally would rotate leadership endlessly, because the next leader faces the same command.
+//! Doubling the limit each time would bound how often leadership moves, without checking whether moving helps.
+//!
+//! A new leader that has applied none of its own entries transfers after `disk_stall_limit` already, because autopilot
+//! cannot start there.
+//!
 //! [`Config::apply_stall_limit`]: crate::Config::apply_stall_limit
 
 use std::time::Duration;

@@ -3,6 +3,10 @@
 //! An entry leaves the cache only once it is committed and durable, so no truncation or new term changes what a fetch
 //! returns. Compaction or a snapshot may overtake a fetch, whose result is then ignored. One fetch runs at a time, and
 //! only those who need its entries wait for it.
+//!
+//! With the cache, neither a lagging follower nor a slow snapshot costs memory. Uncommitted entries can stay in memory
+//! because they have their own limit. Fetches do not run in parallel, so that lagging followers cannot take the disk from
+//! the leader's writes.
 
 use raft_types::{LogIndex, ServerId, Time};
 

@@ -1,6 +1,9 @@
 //! Catch-up before promotion (Raft dissertation, section 4.2.1). A lagging or unresponsive voter could delay
 //! every commit.
 //!
+//! For example, two servers and a third voter that does not exist lose their quorum at the next failure. The leader keeps
+//! the pending promotion in memory and not in the configuration, so that other changes can proceed.
+//!
 //! A new server is first added as a non-voter. Replication is then measured in rounds, each up to the last
 //! index at the start of the round. The server is promoted after a round shorter than an election timeout
 //! plus its response time for two requests, so that a slow disk or link is not mistaken for a backlog.

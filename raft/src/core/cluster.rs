@@ -5,6 +5,9 @@
 //! cluster are ignored regardless of term and log. Otherwise a wrong address or an old disk could merge two clusters,
 //! and the one with the lower term would lose acknowledged writes.
 //!
+//! Addresses are reused and disks move, so each request also names the id of its receiver, and any other server rejects it.
+//! Unlike a handshake, these extra keys work on every connection: hashicorp/raft, which checks neither, ignores them.
+//!
 //! Members of one cluster may temporarily have different ids and still accept each other:
 //! * Servers that were bootstrapped separately each generated an id (a *bootstrapped* id). The id of the first leader
 //!   wins: until an entry is committed, an initial member replaces its log with the leader's. If that leader is not

@@ -11,6 +11,9 @@
 //!
 //! Applied entries that the driver cannot read are *evicted*: the core treats them as compacted, although a restart still
 //! needs them. A follower that needs one gets a new snapshot.
+//!
+//! The leader keeps the entries that a responsive follower still needs beyond `trailing_logs`, so that the next compaction
+//! does not overtake it. By default, the limit is the size of the snapshot plus 64 MiB, and at most half of `log_bytes_max`.
 
 use std::time::Duration;
 

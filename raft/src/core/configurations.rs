@@ -1,4 +1,8 @@
 //! The history of configurations, computed from the snapshot and the log.
+//!
+//! The latest configuration in the log applies, whether it is committed or not. Truncations, snapshots and restarts
+//! recompute it. Applying configurations on commit, and storing them outside the log, have both lost members in other
+//! implementations.
 
 use raft_types::{Configuration, LogIndex, Server, ServerId};
 

@@ -4,12 +4,19 @@
 //! it is one (Raft dissertation, section 4.1). Pre-vote and leader stickiness (a server in contact with a
 //! leader grants no votes) keep removed servers from disrupting the cluster.
 //!
+//! hashicorp/raft checks its local configuration instead, which can leave a live majority without a leader. Here only the
+//! candidate checks: it counts the votes of its current voters.
+//!
 //! An election may take longer than its timeout, because every vote is synced. These rules let it finish:
 //! * a server that is persisting a vote neither campaigns nor grants a pre-vote;
 //! * a vote counts as long as its term lasts, even if the candidate has begun another pre-vote;
 //! * a leader that has transferred leadership gives the slowest voter time to sync its vote;
-//! * of two simultaneous pre-votes, one is abandoned;
-//! * the range of the timeout widens after each election without a leader.
+//! * of two simultaneous pre-votes, only that of the server with the longer log, or else the lower id, continues;
+//! * the upper bound of the timeout doubles after each election without a leader, up to eight timeouts. The lower
+//!   bound never changes, so leases are unaffected.
+//!
+//! For check-quorum, contact with a follower counts from when each acknowledged request was *sent*. A leader also steps
+//! down if its disk stalls, because its heartbeats would otherwise sustain a leader that commits nothing.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! The follower's side of replication.
+//!
+//! A rejected append carries, in `LastLog`, the last index at which the logs may still match, skipping whole terms. Any
+//! leader, also one of hashicorp/raft, then finds the divergence in at most one round trip per term. Returning the
+//! follower's last index would make the leader back up one entry per round trip.
 
 use raft_types::{EntryId, LogIndex, Term};
 

@@ -9,6 +9,9 @@
 //! or a timeout. The RPC is sent only to a leader that advertises it, because other implementations would
 //! close the connection. Reads wait until the leader's first heartbeat reveals its features, and fail with
 //! `ReadNotSpoken` if it does not support follower reads.
+//!
+//! This is how etcd does it. An index in each heartbeat would be as old as the heartbeat, with no way to tell which reads
+//! it covers. Follower leases would depend on clocks, and make every write wait for their holders.
 
 use raft_types::{LogIndex, ServerId, Time};
 

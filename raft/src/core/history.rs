@@ -3,6 +3,14 @@
 //! Raft takes entries with the same term and index to be equal. After a majority was rolled back they are not, so a
 //! follower accepts entries only once the leader has *confirmed* the mark of the term that they follow. An append has no
 //! field for it. The leader's first entry carries it, which covers an election, and so does each heartbeat.
+//!
+//! A mark is a random 32-bit number. A history has those of the last 256 terms, and every snapshot and checkpoint carries
+//! one, which a follower compares before it stores a snapshot. hashicorp/raft replicates marks but writes none, and its
+//! snapshots have no history. Where a mark is unknown, terms and indexes decide.
+//!
+//! A *conflict* is a differing entry that the follower knows to be committed, or one term with two marks. The follower then
+//! keeps its data and ignores that leader, so that it can elect one of its own history. The conflict ends when a leader has
+//! that entry, or with `Raft::rejoin` or `Raft::recover`.
 
 use bytes::Bytes;
 use raft_types::{ClientWrites, EntryId, History, LogIndex, Relation, Term};

@@ -7,6 +7,9 @@
 //! votes and counts only in configurations that name that incarnation, so the promises of an earlier
 //! incarnation are never attributed to it.
 //!
+//! Bootstrap members have no incarnation of their own, because a cluster cannot know these numbers before its first
+//! election. Requiring a new server id for each disk instead would be safe only if operators never forgot it.
+//!
 //! The leader records a server's incarnation when it promotes it. A voter that responds with a different one
 //! is *readmitted*: demoted, and promoted again once it has caught up. These are two ordinary single-server
 //! changes, so the usual safety argument applies.
@@ -18,6 +21,12 @@
 //! * a wiped bootstrap member that, before any leader contacts it, gets a vote request from a member that has
 //!   only the first entry: this looks like the initial election;
 //! * a wiped server that an operator bootstraps again.
+//!
+//! For example, n3 acknowledged index 900 to the leader n1, and returns with a copy that ends at 700. The copy has the right
+//! incarnation, so it is noticed only if n1 contacts it first and has not restarted since.
+//!
+//! A membership change by a hashicorp/raft leader drops all incarnations. A wiped voter that is being readmitted at that
+//! moment remains a non-voter until it is added as a voter again.
 
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Server, ServerId, Suffrage, Term};
 use rand::RngExt;

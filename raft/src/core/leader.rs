@@ -1,4 +1,15 @@
 //! The leader's side of replication: appending, sending and committing entries.
+//!
+//! The leader writes to its disk and replicates in parallel. It probes a follower until their logs match, and then
+//! pipelines up to `inflight_max` requests. A new leader appends a no-op at once, because only entries of its own term are
+//! committed by counting replicas.
+//!
+//! Followers learn the commit index from the next append. The leader sends a separate request if none follows within
+//! `COMMIT_WAIT`, or if a follower read is waiting. With a single client, a request for every commit would account for
+//! about half of all requests.
+//!
+//! In each heartbeat interval, an idle follower gets an empty append with the commit index. That counts as contact, so it
+//! gets a separate heartbeat only once per election timeout.
 
 use std::collections::btree_map;
 use std::time::Duration;

@@ -3,6 +3,20 @@
 //! A server that responds to a leader says for how long it promises not to vote for another server. The
 //! promises of a quorum, shortened by the maximum clock drift, form the leader's lease. Each lease read
 //! carries the lease's expiry time. There is no lease while a user snapshot is about to replace the state.
+//!
+//! A promise holds in every term, and only a leadership transfer overrides it. It lasts for the server's election timeout,
+//! rounded down by up to a fifth, and for at most 5.6 s. The server stores this duration, and after a restart neither votes
+//! nor campaigns for as long, whatever its new settings. A leader that assumed its own election timeout instead would serve
+//! stale reads whenever the servers' settings differed, as they do while a rolling restart changes them.
+//!
+//! The lease starts when the requests were sent, because a response proves only that the follower accepted the leader at
+//! some time after that. Servers do not compare their clocks: a wrong rate would show only after a whole lease, so the
+//! first read could still be stale.
+//!
+//! A leader gives up its lease for the rest of the term once it sends `TimeoutNow`, or its clock jumps backward.
+//!
+//! hashicorp/raft sends no promises, and obeys a delayed `TimeoutNow`, so it could be elected during a lease. A leader
+//! therefore has no lease once such a voter has responded. It cannot recognize one that has not responded in its term.
 
 use std::time::Duration;
 

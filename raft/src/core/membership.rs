@@ -1,5 +1,11 @@
 //! Membership changes: one server at a time (Raft dissertation, chapter 4), or several through joint
 //! consensus (Raft paper, section 6).
+//!
+//! A change takes effect when it is appended. The leader must first commit an entry of its term, and any previous change.
+//! A leader that is being removed does not count itself toward the quorum.
+//!
+//! Joint consensus is used only after every member has advertised it in its append responses, because hashicorp/raft would
+//! ignore the unknown fields and miscount quorums. Members that are only leaving are exempt, because they may be dead.
 
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerId};
 

@@ -3,6 +3,9 @@
 //! The requests map to the five RPCs of the hashicorp/raft wire protocol, plus `ReadIndex`. A response does
 //! not echo its request: the core numbers and tracks the requests it sends, so late, duplicate or unrelated
 //! responses are not mistaken for acknowledgements.
+//!
+//! The sender does the numbering because the wire format has no field that identifies a request. The transport returns
+//! the number with the response or the failure.
 #![allow(missing_docs, reason = "shared fields are documented on the enums")]
 
 use std::time::Duration;
@@ -204,6 +207,9 @@ impl ExpectedPeer {
 ///
 /// In a response, the upper 48 bits hold the server's start index plus one, or zero if it reports none. In a
 /// heartbeat, they hold the mark of the term that the next entries follow, and how many terms ago that was.
+///
+/// Bit 10 of a response says that the state machine has no snapshot header. Bits 11 to 15 hold the server's promise not to
+/// vote: a code *n* above zero means (4 + *n* mod 4) × 2^⌊*n*/4⌋ × 6.25 ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features(pub u64);
 

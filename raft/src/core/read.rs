@@ -4,6 +4,9 @@
 //! Only responses to requests sent after the read arrived can confirm it; sequence numbers identify them. All
 //! reads that arrive during a round of heartbeats share the next one. A round is identified by the sequence number
 //! of its first request.
+//!
+//! The leader generates these numbers itself, because those of clients and followers can repeat. It delays reads until the
+//! first entry of its term has committed.
 
 use raft_types::Server;
 

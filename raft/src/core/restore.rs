@@ -6,6 +6,9 @@
 //! index are unchanged. The restore completes when an entry after the snapshot commits, which requires a
 //! quorum to have the snapshot. No reads are served until then.
 //!
+//! An entry that refers to a snapshot stored by a quorum would be cleaner, but hashicorp/raft has no such entry. A restore
+//! whose leader fails is not rolled forward, because that would require a majority of the voters to hold the snapshot.
+//!
 //! A leader that fails before that may be left with state that the others lack. [`RaftCore::conflicts_with_compacted`]
 //! keeps it from acknowledging their entries as matching, and [`RaftCore::matches_leader_log`] from serving
 //! reads from that state. The next section describes how it recovers.

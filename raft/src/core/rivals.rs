@@ -4,6 +4,8 @@
 //! entry, or a member that belongs to a recovered cluster. A heartbeat does not show its sender's history, so the first
 //! contact may cost each side an election. From then on, a server that has a leader ignores every other, whatever its term.
 //! To Raft that is a lost message, which is always safe.
+//!
+//! A server without a leader examines each new term, but does not vote again for a log that has conflicted with its own.
 
 use raft_types::{ClusterId, EntryId, ServerId, Term};
 

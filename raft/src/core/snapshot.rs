@@ -1,4 +1,11 @@
 //! Sending and installing snapshots.
+//!
+//! A leader offers the same snapshot until it takes another, or until the entries after it exceed what it retains for a
+//! follower. A new leader's transfer does not wait for its predecessor's, and a deposed leader stops sending.
+//!
+//! At a restart, a server installs any fully received snapshot, and completes any interrupted compaction. A snapshot that
+//! arrives after a newer term began is deleted, at the latest at the restart, because entries of that term may have been
+//! acknowledged.
 
 use raft_types::{EntryId, History, ServerId};
 

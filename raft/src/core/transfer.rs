@@ -1,4 +1,12 @@
 //! Leadership transfer (Raft dissertation, section 3.10).
+//!
+//! The leader brings the target up to date, and tells it with `TimeoutNow` to campaign without a pre-vote. The transfer
+//! succeeds when the target responds in a newer term. The leader aborts it and keeps leading after an election timeout plus
+//! the time that the target needs, by measurement, to catch up and sync its vote. If it is deposed for another reason, the
+//! outcome is unknown. Leadership never goes to a server that a joint configuration is removing.
+//!
+//! A server obeys `TimeoutNow` only from its leader in the current term. hashicorp/raft omits the term, so its request is
+//! obeyed only while lease reads are off.
 
 use std::time::Duration;
 

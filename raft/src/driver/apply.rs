@@ -1,4 +1,7 @@
 //! The apply thread, which runs the state machine. If the state machine never blocks, the actor applies entries itself.
+//!
+//! Any other state machine needs the thread, because each call may block. On the actor, that would stop the heartbeats, and
+//! `blocking_send` would panic. The cost is one thread wakeup per batch.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

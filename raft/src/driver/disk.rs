@@ -2,6 +2,10 @@
 //! a stalled disk, and gives up leadership until the stall ends.
 //!
 //! A store that never blocks needs no thread: the actor writes to it directly.
+//!
+//! Any other failure is fatal: the server stops participating until a restart rereads the disk. A retry would be unsafe,
+//! because after a failed sync the kernel may drop the data and report success the next time. So a write that runs out of
+//! space is rolled back and retried, but running out of space during a sync is fatal.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

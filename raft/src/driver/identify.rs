@@ -1,5 +1,8 @@
 //! Asks a server whether it has data of this cluster. Neither side's core sees the exchange, and neither side reports
 //! the other as foreign, because the address of a removed server may have been given to any other.
+//!
+//! The request is a pre-vote for term 0 whose last entry has term 0 and index 1. A server with data of the sender's cluster
+//! responds with its term. Any other responds with term 0, or refuses.
 
 use std::time::Duration;
 

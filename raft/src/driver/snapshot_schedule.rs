@@ -5,6 +5,9 @@
 //!
 //! A state machine on disk takes snapshots only on demand, as long as another voter has a copy of the state. It stores
 //! a checkpoint instead.
+//!
+//! A server's turn may come after as little as a quarter of the threshold in entries. The limit on the time to replay the
+//! log, which bounds a restart, is not staggered.
 
 use raft_types::LogIndex;
 

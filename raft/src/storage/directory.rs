@@ -4,6 +4,9 @@
 //! data/             0700
 //!   identity        format version and owning server
 //!   lock            locked as long as a process uses the directory
+//!   promise         the longest promise to a leader (see `snapshot_file/promise.rs`)
+//!   fence           the record of fences, absent without any (see `snapshot_file/fence.rs`)
+//!   fence-copy      the same record
 //!   log/            the log (see `wal.rs`)
 //!   snapshots/      snapshots in hashicorp/raft's layout (see `snapshot_file.rs`)
 //! ```

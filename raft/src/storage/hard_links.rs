@@ -3,6 +3,21 @@
 //!
 //! Links are counted when a file is opened, so an append costs nothing extra. The standard library cannot count them on
 //! Windows, where no file counts as shared.
+//!
+//! If the server was stopped for the copy, the copy and the original can each run without changing the other:
+//!
+//! | shared file | what the server does |
+//! |---|---|
+//! | the last log segment and `log/synced` | copies them at the start |
+//! | a partly received snapshot | copies it when the transfer resumes |
+//! | `lock` and temporary files | creates new ones |
+//! | older segments, snapshots and the other files | nothing, because they are only replaced or deleted |
+//!
+//! A crash during such a copy loses nothing. Without space for the copy of a segment, the start fails and names the file.
+//!
+//! Links that are made while a server runs are not noticed for the files that it has open, so it keeps writing to the
+//! current segment until that is full. The server is unharmed, but the copy changes. The copy also shares the lock, so it
+//! cannot start until that server stops.
 
 use std::fs::{self, File, Metadata};
 use std::io;

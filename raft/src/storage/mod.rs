@@ -3,6 +3,60 @@
 //! [`LogStore`] and [`SnapshotStore`] each have a file and an in-memory implementation. All calls block; the
 //! driver makes them from its disk thread. File access goes through [`FileSystem`], so the simulator can run the same
 //! code on faulty disks. Start with [`DataDirectory`], which locks a directory and opens the stores in it.
+//!
+//! # Custom stores
+//!
+//! To keep the data elsewhere, implement [`LogStore`], [`SnapshotStore`] or both, and test them with
+//! [`log_store_conformance`](crate::testing::log_store_conformance) and
+//! [`snapshot_store_conformance`](crate::testing::snapshot_store_conformance).
+//!
+//! Term, vote and entries share one store, because each step of the core yields at most one write with all three, so a batch
+//! costs one `fdatasync`. Two stores, like hashicorp/raft's `LogStore` and `StableStore`, would need two syncs, in an order
+//! that drivers easily get wrong.
+//!
+//! # The log cache
+//!
+//! A server keeps in memory the entries that are not yet committed and synced, and the last 16 MiB of the others
+//! (`RaftBuilder::log_cache_bytes`). Of older entries it keeps only the terms, the configurations and the approximate sizes.
+//! At a start it verifies and indexes the whole log, so the index needs no file.
+//!
+//! It reads older entries in the background, about 512 KiB at a time: for a lagging follower, for its own state machine, and
+//! for `Raft::entry`. A wrong checksum, or three I/O errors in a row, is damage. A lack of memory or descriptors is not.
+//!
+//! | the damaged entry is | the server |
+//! |---|---|
+//! | applied | sends followers a snapshot instead, and rewrites its log. Until it has stored a snapshot or a checkpoint for that, new entries stay in memory |
+//! | not applied | fails like one that cannot write. Its next start finds the damage |
+//!
+//! A custom [`LogStore`] gets a cache by returning a [`LogReader`] from `recover_lazily`, or by forwarding that call to a
+//! [`FileLog`]. Otherwise its whole log stays in memory, and is compacted after at most `snapshot_threshold_bytes`. A custom
+//! driver opts in with `RaftCore::set_cache_limit`.
+//!
+//! # Background work on the disk
+//!
+//! A sync of the log waits for whatever else the disk has queued. Background work therefore proceeds in steps that each end
+//! with a sync: 1 MiB of a snapshot or a preallocated segment, or 4 MiB of a deleted segment or snapshot. After each step it
+//! waits for the log's current write, but no longer than the step took. So it has its full speed beside an idle log, and at
+//! least half of it otherwise. [`Pacer`] does the same for your own files. `reclaim.rs` lists the cases in which a deleted
+//! file is freed in one piece, which can pause writes.
+//!
+//! # Formats and damage
+//!
+//! `directory.rs` shows the files of a data directory. The log is described in `wal.rs`, and snapshots in `snapshot_file.rs`.
+//!
+//! At a start, a server truncates a torn tail: a corrupt last record with no valid record after it and no sign of having
+//! been synced. Any other corruption of the log fails the start, with the file and the offset, because a server that has lost
+//! acknowledged data must not vote. [`DataDirectory::replace_damaged`] sets such data aside for another server's snapshot.
+//! While a server runs, a [`Scrubber`] finds damage, and `Raft::rewrite_log` and `Raft::retake_snapshot` repair it.
+//!
+//! A log that ends before the position in `log/synced` is damaged too. That file is written after each sync of the log, but
+//! synced only every 256 writes or by the kernel. So a starting server cannot detect three kinds of loss:
+//!
+//! * The log loses up to 256 writes, and a power failure loses the updates of `log/synced` too.
+//! * The log loses its end, and `log/synced` is lost with it.
+//! * The whole directory is rolled back.
+//!
+//! A leader that remembers the server's acknowledgements still detects them.
 
 mod directory;
 mod fs;

@@ -3,6 +3,22 @@
 //! A file system frees all blocks of a file when its last name and handle are gone, and syncs of the log wait meanwhile.
 //! So a deleted file is kept open, and shortened once no other handle is left. If the process ends first, the file system
 //! frees the rest.
+//!
+//! Shortening a file would cut off a program that is still copying it, and that program would report success. Only the
+//! kernel knows every handle, and it tells through a file lease, which neither the standard library nor `rustix` offers.
+//! That `fcntl` is the only unsafe code in the libraries and the binary. A file with another hard link is never shortened.
+//!
+//! A lease does not show a bind mount of the file, so only the log and the snapshots are shortened, and never a backup,
+//! which operators mount into containers. On overlayfs it also misses mappings and readers of the upper directory.
+//!
+//! A file is freed in one piece, which can pause writes, if:
+//!
+//! * its directory, which may have a quota, has less free space than 1 GiB plus four times the size of the deleted files
+//!   that wait;
+//! * 128 files already wait;
+//! * it stays open elsewhere for another minute;
+//! * a node deletes it itself: a backup, a temporary file, data that was set aside, or a file deleted to free disk space;
+//! * the file system is overlayfs or has no leases, or the system is not Linux.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};

@@ -2,6 +2,10 @@
 //!
 //! [`super::TcpTransport`] runs the protocol over any [`StreamLayer`]. This module has the trait, the plain
 //! TCP layer and address resolution. TLS is in `tls`.
+//!
+//! As in hashicorp/raft, TLS is one implementation of the trait. TLS inside the transport would support no other tunnel, and
+//! add rustls to every build. A transport that is generic over its stream would add a type parameter to every handle, so
+//! connections are boxed instead, which costs one indirect call per system call.
 
 use std::fmt;
 use std::future::poll_fn;

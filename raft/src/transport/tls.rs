@@ -19,6 +19,10 @@
 //! identity. Otherwise the CA must sign certificates only for this cluster's servers, unless a fixed name
 //! ([`TlsLayer::with_name`]) distinguishes them.
 //!
+//! Without IDs, one stolen key could vote for every server. They are optional because the certificates of existing clusters
+//! lack them. The layer authenticates the IDs and the transport compares them, so neither needs to know both TLS and the
+//! protocol.
+//!
 //! Connections close without a TLS `close_notify`. This is safe because every message is self-delimiting.
 
 mod revocable;
@@ -60,11 +64,12 @@ pub use tokio_rustls::rustls;
 
 /// Returns the crypto provider that this crate uses: the one the program has
 /// [installed](CryptoProvider::install_default), or else ring.
+///
+/// rustls deprecates its ring provider, which lacks post-quantum key exchange, and recommends aws-lc-rs. That large C library
+/// would slow every first build, so ring remains the default, and traffic recorded today is not protected against future
+/// quantum computers. For that protection, install aws-lc-rs as the default provider.
 #[must_use]
-#[allow(
-    deprecated,
-    reason = "ring has no post-quantum key exchange; docs/design/decisions.md says why it stays"
-)]
+#[allow(deprecated, reason = "ring stays the default, as explained above")]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     let installed = CryptoProvider::get_default().cloned();
     installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))

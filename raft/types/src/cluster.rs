@@ -8,6 +8,10 @@ use std::fmt;
 /// The last four digits encode how the id was created (at bootstrap, for a running cluster or by a recovery), which
 /// determines when other servers accept it. A recovery keeps the first eight digits, and adds one to the last two, so
 /// two ids show whether one cluster [descends](ClusterId::generations_after) from the other.
+///
+/// Every request, refusal and gossip datagram already carries the id, so servers notice a related cluster without any other
+/// message. Two unrelated clusters look related with a probability of 2⁻³². That only leads to a meeting, in which their
+/// histories decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct ClusterId(pub u64);

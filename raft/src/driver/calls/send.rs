@@ -106,6 +106,24 @@ impl Raft {
     /// It follows a change of leader, but repeats the request only if no service has received it, or one has
     /// [declined](crate::Call::decline) it. A server that knows no leader asks the members of its configuration.
     ///
+    /// The transport authenticates the caller as for any request, and the leader checks its cluster id. A server without a
+    /// configuration has no cluster id, so it can call only a service that is
+    /// [open to new servers](crate::Service::open_to_new_servers). The call fails at once if the transport or the leader takes
+    /// no calls, as with hashicorp/raft.
+    ///
+    /// # Limits
+    /// These also apply to [`Raft::propose_to_leader`].
+    ///
+    /// | limit | value |
+    /// |---|---|
+    /// | request | [`Config::command_bytes_max`](crate::Config::command_bytes_max) |
+    /// | response | 48 MiB |
+    /// | finding a leader | the [call timeout](crate::RaftBuilder::call_timeout), 10 s by default |
+    /// | waiting for the response | the same again, but only two election timeouts once there is another leader |
+    /// | requests of one server that wait for a response | 64 MiB; a further proposal fails as overloaded |
+    /// | calls to one server over TCP | 4,096 queued and 4,096 in flight, whose requests total at most `frame_bytes_max` on the receiver |
+    /// | calls that wait for a service | 256 |
+    ///
     /// # Errors
     /// See [`CallError`]. Dropping the future does not undo the call.
     ///

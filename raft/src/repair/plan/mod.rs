@@ -2,6 +2,16 @@
 //!
 //! The source is the survivor whose data is kept: the one with the most complete log among those with a sound state.
 //! A recovery stays on the [side](crate::fence) of the server that is asked, and never chooses between two sides.
+//!
+//! | another server responds, and | the recovery |
+//! |---|---|
+//! | is fenced | leaves it out, and names it in the plan. It takes part only if both are fenced and have one history, or if it has yet to join an interrupted recovery |
+//! | is not fenced, and is on another side of a rollback, or only one of the two has a conflict | is refused until the operator stops the servers whose data is unwanted |
+//! | was recovered without entries that this server has committed, and has no leader | is refused in the same way, unless this server is quarantined |
+//! | has a history that cannot be compared | uses it, and warns in the plan |
+//!
+//! A server that crashes forgets that its last entries were committed. If two sides differ only in such entries, and
+//! neither has a conflict or a fence, a recovery takes them for one.
 
 mod report;
 #[cfg(test)]

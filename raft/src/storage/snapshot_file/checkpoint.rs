@@ -1,6 +1,9 @@
 //! The checkpoint file.
 //!
 //! It has two lines: metadata in the format of meta.json, with size zero, and its checksum in the format of meta.crc.
+//!
+//! Compaction drops configuration entries, so something must record the members. The records of a durable state machine
+//! could, but one that ignores them would then fail only at its next start, on every server. So this is a file of its own.
 
 use std::io;
 use std::path::Path;

@@ -11,6 +11,8 @@
 //! The progress file is replaced after the state is synced, so after a crash it is either accurate or absent; data
 //! beyond the recorded length is truncated. The kept bytes are verified before the transfer resumes, and on a
 //! mismatch it starts over. The complete snapshot is accepted only if it has the announced checksum.
+//!
+//! Progress is recorded every 16 MiB, so a restart of the receiver loses at most that much.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};

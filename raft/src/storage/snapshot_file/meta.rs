@@ -1,4 +1,6 @@
 //! meta.json as hashicorp/raft writes and reads it.
+//!
+//! This crate adds keys such as `History`.
 
 use std::io;
 

@@ -1,4 +1,6 @@
 //! The server's longest promise: a line with its microseconds, and the checksum of that line.
+//!
+//! A damaged file counts as the longest possible promise, 5.6 s.
 
 use std::io;
 use std::path::Path;

@@ -2,6 +2,9 @@
 //!
 //! The request is followed by the snapshot's data. A peer that supports resuming first responds with the offset from
 //! which it needs the data.
+//!
+//! That happens within the same RPC. Chunks with individual offsets, as in the Raft paper, would cost a round trip each, and
+//! a separate RPC to query the offset could return a stale result. hashicorp/raft does not resume.
 
 use std::io::{self, Read};
 use std::sync::Arc;

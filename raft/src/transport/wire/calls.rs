@@ -5,6 +5,10 @@
 //!
 //! After that, each message in either direction is two `MessagePack` values: the call's number, and its request or
 //! response. Responses may arrive in any order.
+//!
+//! Calls cannot share Raft's connections, which respond in order, because the response to a forwarded proposal takes a
+//! commit. A feature flag in heartbeats could not announce support: a new server has had no heartbeat, and a leader may have
+//! been rolled back to an earlier release since its last. So each connection asks, at the cost of one round trip.
 
 use bytes::{Bytes, BytesMut};
 

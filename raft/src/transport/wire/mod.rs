@@ -8,6 +8,25 @@
 //!
 //! Fields have the names and the order of the Go structs. Keys are written in byte order, as go-msgpack
 //! writes them.
+//!
+//! `raft/testdata/wire` holds frames recorded from a real sender. `tests/wire_vectors.rs` encodes each identically, and
+//! accepts and rejects the same input as Go.
+//!
+//! # Extensions
+//!
+//! Other implementations ignore these keys:
+//!
+//! | message | keys |
+//! |---|---|
+//! | all requests | `To`, `Incarnation`, `Held`, `Epoch` (see [`Header`]) |
+//! | append, vote, pre-vote and snapshot responses | `Incarnation` |
+//! | heartbeats and append responses | [`Features`](crate::core::Features) |
+//! | configurations | `Incarnation`, `Epoch`; joint ones also `Outgoing` |
+//! | `TimeoutNow` | `Term` |
+//! | `InstallSnapshot` | `Checksum`, and `Offset` before its response. A history follows its encoded configuration |
+//!
+//! The only added type of request is the read index, with the type byte 128. `repeat.rs` describes the short form of a
+//! repeated message, and `calls.rs` the connection for calls.
 
 #![allow(missing_docs, reason = "the fields are those of the hashicorp/raft structs, name by name")]
 

@@ -1,4 +1,7 @@
 //! One byte stands for a message that equals the previous one on its connection, as most do in an idle cluster.
+//!
+//! The byte 0xc1 repeats the previous message in its direction, if that had at most 1,024 bytes. A sender uses it once a
+//! response on that connection has had the feature flag 512. The receiver may then use it for its responses too.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

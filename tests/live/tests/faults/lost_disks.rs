@@ -3,7 +3,7 @@
 //! it again. The cluster heals without an operator.
 //!
 //! The prefix `d12_` links a test to the entry for this kind of data loss in `tests/simulation/catalogue.md`. The
-//! rationale is in decision 13 of `docs/design/decisions.md`.
+//! rationale is in `raft/src/core/incarnation.rs`.
 
 use std::collections::BTreeMap;
 use std::fs;
