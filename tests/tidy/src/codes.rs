@@ -105,7 +105,8 @@ fn literal_codes_are_detected() {
 
 #[test]
 fn manual_has_every_status_in_order() {
-    let (source, page) = (read("autopilot/node/src/cluster/status.rs"), read("docs/reference/status.md"));
+    let (source, page) =
+        (read("autopilot/node/src/cluster/status.rs"), read("docs/operations/cluster-down.md"));
     let texts =
         source.lines().filter(|line| line.trim().starts_with("Self::")).filter_map(|it| it.split('"').nth(1));
     let rows: Vec<_> = texts.map(|text| page.find(&format!("| `{text}` |")).expect(text)).collect();

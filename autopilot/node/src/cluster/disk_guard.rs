@@ -1,5 +1,8 @@
 //! The disk space guard. Writes that add data are refused while the running voters with enough space are not a
 //! quorum. Its tasks measure the disk, and compact the log when that frees needed space.
+//!
+//! Once half of the agent's state, and at least 16 MiB, is deleted, it also compacts without waiting for further writes. That
+//! returns the memory of the deleted keys to the operating system.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -3,10 +3,13 @@
 use raft::Metrics;
 use raft::fence::{Fence, Reason};
 
-/// If several apply, the first counts. `docs/reference/status.md` has the way out of each.
+/// If several apply, the first counts. `docs/operations/cluster-down.md` has the way out of each.
 ///
 /// [`Status::of_data`] knows those that concern the local data. `Replica::status` adds the server's other faults, and
 /// `Membership::status` its place in the cluster.
+///
+/// A fenced or quarantined server serves no stale reads from its own state. Like one with a conflict, it is no source for
+/// a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
     StateMachineFailed,

@@ -120,7 +120,7 @@ async fn http<S>(node: &Node<S>, request: &str, body: &[u8]) -> (u16, Vec<u8>) {
 async fn wait_for_status<S>(node: &Node<S>, status: &str, advice: &str) {
     let expected = (503, format!("not ready: {status}\n").into_bytes());
     wait_until(status, async || http(node, "GET /readyz", b"").await == expected).await;
-    let mut rows = include_str!("../../../../docs/reference/status.md").lines();
+    let mut rows = include_str!("../../../../docs/operations/cluster-down.md").lines();
     assert!(
         rows.any(|row| row.contains(&format!("`{status}`")) && row.contains(advice)),
         "{status}: {advice}"

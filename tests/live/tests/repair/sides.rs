@@ -122,7 +122,7 @@ pub(super) fn way_out(agent: &Agent, status: &str) -> &'static str {
         let body = agent.request("GET", "/readyz", b"")?.body;
         if body.trim_end().strip_prefix("not ready: ") == Some(status) { Ok(()) } else { Err(body) }
     });
-    let mut rows = include_str!("../../../../docs/reference/status.md").lines();
+    let mut rows = include_str!("../../../../docs/operations/cluster-down.md").lines();
     rows.find(|row| row.starts_with(&format!("| `{status}` |")))
         .and_then(|row| row.split('|').nth(3))
         .expect("a row")

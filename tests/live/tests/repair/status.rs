@@ -1,5 +1,6 @@
-//! Follows the ways out in `docs/reference/status.md`. `sides` has those of a fence and a conflict. The statuses that need a
-//! faulty application are in the tests `failures`, `repair` and `upgrades` of the node and of SQLite.
+//! Follows the ways out in `docs/operations/cluster-down.md`. `sides` has those of a fence and a conflict. The
+//! statuses that need a faulty application are in the tests `failures`, `repair` and `upgrades` of the node and of
+//! SQLite.
 
 use live_tests::agent::free_port;
 use live_tests::{Agent, Cluster, wait_for};

@@ -4,6 +4,9 @@
 //! configuration lists the expected number of servers, by smallest id. They receive it through the log, and any others
 //! join as new servers. A server that has Raft state, or has seen a member of a cluster since it started, never
 //! initiates a bootstrap or agrees to one.
+//!
+//! In Consul, every server writes the first configuration itself. Servers with different views then write different entries
+//! at the same index and term, which Raft takes to be equal. A single writer avoids that.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

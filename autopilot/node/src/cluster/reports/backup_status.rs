@@ -2,6 +2,8 @@
 //!
 //! Nothing is replicated. Each server remembers the latest backup that it knows of. It queries the others before it
 //! takes one, and announces the result. So a lost record can cause an extra backup, but never a missing one.
+//!
+//! A replicated record would need a new command, and each backup would change the state that it has just saved.
 
 use std::time::Duration;
 

@@ -6,6 +6,10 @@
 //! .APPLICATION-CLUSTER-TIME-INDEX.lineage       a copy from meta.json, if a command may make the archive unreadable
 //! .APPLICATION-SERVER-RANDOM.tmp                being written
 //! ```
+//!
+//! A backup is *delivered* once the command has succeeded for it. The newest `retain` delivered backups are kept and, while
+//! the command fails, up to `retain` + 1 undelivered ones. If there is a command, files with another extension, such as
+//! `.snap.gz`, are deleted with their backup.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -4,6 +4,11 @@
 //! after it is verified.
 //!
 //! A restore is refused unless every member supports the snapshot's format.
+//!
+//! A restore keeps the cluster's own members, stated size, overrides and health history, because those of the backup describe
+//! other machines or times. An old `cordon` would demote a healthy server, and an old ledger could appear newer than the
+//! current leader's. The leader merges the cluster's records into the backup before it passes the restore to Raft, so all
+//! servers install the same state.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, Read, Seek};

@@ -1,4 +1,8 @@
 //! How a backup relates to the cluster that finds it in its directory.
+//!
+//! Each scheduled backup records its history and the `cluster_name` in its `meta.json`. A backup without a recorded
+//! history, or from more than 256 terms ago, is judged by the cluster id and the index in its name. It counts as forked
+//! while that index is beyond the cluster's.
 
 use raft::{History, Relation};
 use serde::{Deserialize, Serialize};

@@ -2,6 +2,10 @@
 //!
 //! The leader takes each one. Every other server that has backups configured waits up to half an interval longer, and
 //! steps in if the leader has not: the leader's disk may be full, or it may have no backup settings.
+//!
+//! An attempt is *slow* after a minute plus a second per MiB of state, and fails once it has also outlasted the interval. A
+//! reload starts a slow or failed attempt again, and any attempt if the settings have changed. With a new `dir` or `command`,
+//! the server takes a backup at once.
 
 use std::sync::Arc;
 use std::time::Duration;

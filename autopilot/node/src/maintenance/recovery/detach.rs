@@ -2,6 +2,10 @@
 //!
 //! Only the application can replay its log, so the operator's command merely leaves a file, and the next start does the
 //! work. The file is removed last, before the server serves or gossips, so a crash repeats all steps.
+//!
+//! The copy keeps the application's data with its sessions, the server id, and autopilot's configuration and policy. It
+//! drops the other members and their addresses, any fence or quarantine, and the ledger: missing servers, overrides,
+//! tombstones and the audit log.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,5 +1,9 @@
 //! Detects another running server with this server's id, caused by a cloned data directory or a reused `node_id`. The
 //! one that the configuration lists keeps running.
+//!
+//! The later of the two processes' configurations decides, first by a voter's incarnation and then by address. If it lists
+//! neither, a process with data stays, or else the older one. The other exits and keeps its data. Processes on different
+//! sides both stay.
 
 use std::cmp::Ordering;
 use std::net::SocketAddr;

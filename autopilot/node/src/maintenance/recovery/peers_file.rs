@@ -1,5 +1,9 @@
 //! Keeps a manual recovery with `peers.json` from replacing a working cluster, or dropping entries that a running
 //! server holds. The file applies to one start only.
+//!
+//! A start that fails for any reason, such as a port in use, renames the file and deletes `peers.force`; a successful start
+//! deletes `peers.force` too. The file stays, and the next start tries to apply it, if the process is killed first, the
+//! configuration is invalid, or the directory is in use, belongs to another server or holds a request to detach.
 
 use std::io;
 use std::path::Path;

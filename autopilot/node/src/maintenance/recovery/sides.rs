@@ -1,4 +1,7 @@
 //! `/v1/operator/raft/keep` and `rejoin`: an operator chooses the side that continues, and moves servers to it.
+//!
+//! `rejoin` is refused if the other side has given the server's id to a member at another address. A side without a quorum
+//! can rejoin one that has a leader without a `keep`; a later `keep` then ends the finding about an undecided side.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Fetches another server's state, for a rebuild, a rejoin or a recovery. It streams straight into the snapshot store.
+//!
+//! A download needs free space for one snapshot, and resumes after a broken connection. A rebuild or a rejoin turns to the
+//! next source after 20 s without progress, and gives the slow one twice the time at its next turn.
 
 use std::io::{self, Read};
 use std::sync::{Arc, mpsc};

@@ -1,4 +1,14 @@
 //! Reports each repair to the leader, which adds it to the audit log.
+//!
+//! | kind | reason | the server |
+//! |---|---|---|
+//! | `repaired` | `data-damaged` | rewrote a file |
+//! | `rebuilt` | `data-damaged`, `state-diverged` | copied the cluster's state |
+//! | `quarantined` | `state-diverged` | differs from the majority, or has a damaged database |
+//! | `released` | `state-agrees` | agrees again without a rebuild |
+//! | `recovered` | `quorum-lost` | took part in a recovery |
+//! | `kept`, `rejoined` | `history-forked` | was chosen by `operator raft keep`, or changed sides |
+//! | `stepped-down` | `leader-unhealthy` | lost leadership because of a fault |
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! Keeps the state that a rebuild or a recovery replaces.
+//!
+//! The archive is `state.replaced-TIME` in the data directory. It is written only if four times the state's size is free, and
+//! in a rebuild only if the cluster can commit.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,12 @@
 //! Replaces this server's state with another's, while it keeps its log and its vote.
+//!
+//! Divergence is a fault of the state, not of the log. Wiping the server would lower the failure tolerance, and a
+//! nondeterministic `apply` would do so repeatedly. So only the state is replaced. If most servers share a fault, it is the
+//! sound one that is rebuilt, which is why `old_state` first saves what it had.
+//!
+//! Until the rebuild is done, the server is *quarantined*: it gives up leadership, is unhealthy and not ready, and serves no
+//! reads from its own state; the agent forwards them. If no voter can take over from a diverged leader, writes stop until it
+//! is rebuilt. `verify --keep` therefore refuses to overrule the only voter.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,20 @@
 //! Repairs data that is found damaged at startup, with a snapshot from the cluster.
+//!
+//! With `repair_at_start`, a starting server uses whatever is intact. Only the last two rows need this module:
+//!
+//! | damaged or missing | repair | needs |
+//! |---|---|---|
+//! | `identity` | it is restored from its copy | nothing |
+//! | a snapshot that the log and an older snapshot cover | the log is replayed | nothing |
+//! | any other snapshot, or an application's database | the state is downloaded; log and vote are kept | one running server with the state |
+//! | the log, or its end | all data is downloaded; the server votes again once it has caught up | a leader with a quorum |
+//!
+//! If no download succeeds within 15 s, or longer if a source stalls, the start fails with the reason and changes nothing.
+//! Damaged servers therefore never bootstrap an empty cluster. An error that is not damage, such as a wrong owner of a file,
+//! replaces nothing.
+//!
+//! The server refuses a state whose history has forked from what it can still read: the valid frames of its log, a
+//! snapshot's metadata, or a recorded conflict.
 
 use std::io;
 use std::path::Path;

@@ -2,6 +2,9 @@
 //! diagnosis.
 //!
 //! It covers the log segments, the snapshots, the checkpoint and the identity files.
+//!
+//! A pass reads 4 MiB/s, and the next begins `check_interval` after it. A file that is shortened or missing counts as
+//! damaged. The server keeps its vote, because it has forgotten nothing.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,24 @@
 //! The leader collects the members' digests, and delivers the verdicts.
+//!
+//! All members hash their state at one log index. With the default `check_interval`, that happens every 5 minutes, 30 s after
+//! an election or a restart, 5 s after a state was copied, and on `operator raft verify`. For a large state, the 5 minutes
+//! grow until digests run for 2 % of the time, and pause writes for 0.2 %.
+//!
+//! The majority decides, and not the leader, which may be the faulty one. A server that differs is rebuilt, at most three
+//! times a day, if the servers that agree meet all of these conditions:
+//!
+//! * They are a quorum of the voters.
+//! * They hold at least two independent states, and more than half of all independent states, counting one for each voter
+//!   that sent no digest. A state that was copied since the last agreement is no second opinion: if n3 has just copied the
+//!   state of n1, the two do not outvote n2. Nor is that of a quarantined server, or of a build that ran ahead of its format.
+//! * One of them runs the same executable as the server that differs.
+//!
+//! Any other difference raises the finding `replicas-differ`. The cluster then stores which members have which state (see
+//! `difference`), so that every leader keeps the last one with each. That lasts until a comparison finds no difference, or the
+//! members with all other states are forced out. Once a difference was found between two builds, no majority overrules the
+//! others, even after all servers have been upgraded.
+//!
+//! A server whose database cannot be read can be rebuilt too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

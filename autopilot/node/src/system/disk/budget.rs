@@ -6,6 +6,9 @@
 //! 4. the evidence of earlier repairs.
 //!
 //! The last two are deleted to make room, except for the newest backup. All calls block, unless they are async.
+//!
+//! Evidence is deleted first, and each deletion is logged. The newest delivered backup also stays, and so do one that is
+//! being restored and the newest of each forked history.
 
 use std::io;
 use std::path::{Path, PathBuf};

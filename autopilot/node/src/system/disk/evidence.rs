@@ -3,6 +3,8 @@
 //! its own. An application may name its database `NAME.damaged`.
 //!
 //! Evidence is deleted automatically. Entries named `set-aside-*` may be the only copy of some writes, and never are.
+//!
+//! Evidence on a separate volume stays there, as in `log/log.damaged-TIME`, until that volume needs the space.
 
 use std::path::{Path, PathBuf};
 

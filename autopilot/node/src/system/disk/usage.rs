@@ -1,4 +1,16 @@
 //! How much space a server needs, and what follows from the space that it has.
+//!
+//! The file `reserve` in the data directory holds back 1/32 of the disk, at most 32 MiB. If another program fills the disk,
+//! the server releases it. If that space runs out too, the server waits, and neither leads nor acknowledges writes.
+//!
+//! A server needs room for its next snapshot, and the agent for three snapshots of its current keys in all. It is *low on
+//! space* if either would leave less than half the reserve's size free: 16 MiB on a disk of 1 GiB or more. Before that, it
+//! takes snapshots early to shorten its log. On a disk below 1 GiB, it also uses smaller log segments.
+//!
+//! For an application, the next snapshot is estimated as the largest stored one plus the log since. A state in a database
+//! may have no stored snapshot, so the next may not fit. It then fails, with the finding `snapshots-fail`.
+//!
+//! Only the volume of the data directory is measured, even if `log` or `snapshots` is on another.
 
 /// The reserve's size: this fraction of the disk, up to a limit. It fits tens of thousands of deletions.
 const RESERVE_DIVISOR: u64 = 32;

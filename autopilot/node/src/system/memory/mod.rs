@@ -8,6 +8,43 @@
 //! | 1 | the large requests and responses of operators |
 //! | 1 | the log cache, which also takes up to 3 that clients do not use |
 //! | 2 | entries from the leader |
+//!
+//! *Large* means above 16 KiB. The default of 64 MiB has room for 64 values of 512 KiB at a time. One client address gets at
+//! most two thirds of what the others leave (see `pool`), also through a follower.
+//!
+//! # When the budget is used up
+//!
+//! `server::http::admission` applies these rules to a large request or response:
+//!
+//! | request | waits | then gets |
+//! |---|---|---|
+//! | a write | for 5 s | 429 if its address has its whole share, otherwise 500 |
+//! | a read | until its queue has stood still for 5 s | the same |
+//! | an admitted watch | until its queue has stood still for 35 s | 500 |
+//!
+//! Such a refusal has `Retry-After`, and nothing has changed.
+//!
+//! * A large read of keys or sessions waits on the server that received it, and holds no response meanwhile. Only a server
+//!   that is behind forwards it, and gives the leader 15 s. Reads leave a tenth of the forwarded requests to writes and
+//!   renewals.
+//! * An application's handler runs once, so its response is sent whatever the budget. An address with more than twice its
+//!   share unread waits before a `GET` whose path and query have a large response in progress. Above four times its share,
+//!   any other large response is replaced with a 500, which says that the handler has run and does not invite a retry.
+//! * The response to a write is always sent. So an address with more than twice its share unread must read the large
+//!   responses to its earlier writes before its next transaction or write to an application. Nothing else that is small
+//!   ever waits.
+//! * While requests wait, an upload that sends less than 16 KiB in 2 s is ended with 408.
+//! * A response that watches share counts once. Above 1/16 of the budget, each gets its own stream.
+//!
+//! # Outside the budget
+//!
+//! `docs/operations/sizing.md` lists what an operator has to add. Two cases are rarer:
+//!
+//! * While a server repairs its log, it holds the entries that arrive until its next snapshot is stored.
+//! * The budget covers the body of a request to an application's route only if it has a length of at most 2 MiB.
+//!
+//! The agent drops its keys before it loads a snapshot, so that it never holds two states. Reads on that server wait until
+//! it is done.
 
 mod downloads;
 mod pool;
