@@ -40,6 +40,23 @@
 //! # Features
 //! * `cli`: the flags of `autopilot agent`, signal handling and logging, in the module `process`.
 //! * `testing`: a cluster in one process, in the module `testing`.
+//!
+//! # Files and names
+//! A node keeps these files in its data directory, beside Raft's. `application` is the application's name and a newline; the
+//! agent has no such file. Each of the others is a line of JSON and then its CRC-32, and a damaged one is ignored.
+//!
+//! | file | content |
+//! |---|---|
+//! | `identity-copy` | a copy of the identity files, which have no checksum |
+//! | `cluster-name` | the `cluster_name` with which the directory last ran |
+//! | `rebuilds` | the state of repairs |
+//! | `last-backup` | the last scheduled backup |
+//! | `leaders` | the leaders of the last 64 terms |
+//! | `applied-by` | for each build, the last log index that it has applied, or may have applied before a crash |
+//! | `edited-scripts` | for each `replaces` line without `with`: the script's number, the replaced checksum and that of the text |
+//!
+//! The application's name also keeps its servers and backups apart from those of others. In gossip, the datacenter is
+//! `DATACENTER/NAME`. In a backup, `Product` in `meta.json` is `autopilot/NAME`.
 
 #![allow(
     clippy::disallowed_methods,

@@ -16,7 +16,8 @@ pub(crate) const fn follows_0_1_4(context: &Context) -> bool {
     context.revision == 0
 }
 
-/// How release 0.1.4 recognizes a statement that may extend a value recursively.
+/// How release 0.1.4 recognizes a statement that may extend a value recursively: its text has `with`, `union` and a way to
+/// build text, even inside a name.
 pub(crate) fn may_grow(sql: &str) -> bool {
     mentions(sql, "union")
         && mentions(sql, "with")

@@ -15,7 +15,7 @@ use crate::{math, schema, snapshot};
 /// Writes the SQLite file `from` as the backup `to`, which `autopilot snapshot restore` loads into a cluster of the
 /// application `name`. The file has had the first `migrations` of `C`, and the restore runs the others.
 ///
-/// It only reads `from`, and keeps a temporary copy beside `to`. Blocks.
+/// It only reads `from`, and keeps a temporary copy beside `to`. It drops the statistics of `ANALYZE`. Blocks.
 ///
 /// # Errors
 /// The file lacks something that those migrations create, violates a foreign key, or cannot be read or replicated; or

@@ -8,6 +8,32 @@ use serde::{Deserialize, Serialize};
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why a command or a query did not complete. `?` makes one from an error of `rusqlite`.
+///
+/// What the data or the SQL causes is the same on every server, and rejects the command. What a machine causes is a failure
+/// of that server.
+///
+/// | result code | cause | in a command |
+/// |---|---|---|
+/// | `CONSTRAINT`, `MISMATCH`, `TOOBIG` | data | rejection |
+/// | `CORRUPT_VTAB` | data: a full-text index differs from its external content | rejection |
+/// | `ERROR`, `ABORT`, `AUTH`, `LOCKED`, `MISUSE`, `RANGE` | SQL, or how `apply` runs it | rejection |
+/// | `INTERRUPT` | the budget | rejection |
+/// | `FULL` | a used-up sequence, a limit of FTS5 or of the file, or the disk | rejection if it recurs in a second run that writes nothing to the disk; otherwise failure |
+/// | `BUSY`, `PROTOCOL`, `SCHEMA` | another process that uses the file | failure |
+/// | `NOMEM`, `CANTOPEN`, `IOERR`, `PERM`, `NOLFS` | the machine | failure |
+/// | `READONLY` | the file's permissions; in a read, SQL that writes | failure; a read gets status 400 |
+/// | `CORRUPT`, `NOTADB` | a damaged file | failure, and a rebuild |
+/// | `INTERNAL`, `NOTFOUND`, `EMPTY`, `FORMAT`, `NOTICE`, `WARNING` | no statement returns them | failure |
+///
+/// In `apply`, handle only the codes that you expect, and pass the others on. If `apply` hides an error that ended the
+/// transaction, the server runs the command again and reads the whole file, to rule out its disk. If the schema or a
+/// statement has a `ROLLBACK` clause, a hidden failure can look like the effect of that clause, and only a comparison of the
+/// replicas finds the difference. Prefer `ABORT`, the default. It is also cheaper: after a `ROLLBACK` clause, the server
+/// applies the earlier commands of the batch again.
+///
+/// After an I/O error while the WAL is copied into the database, reads fail, and the next write stops the server. It keeps
+/// the WAL, and copies all of it again at the next start. If a scan finds the failure first, the database is rebuilt from a
+/// peer.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -110,7 +136,7 @@ fn primary_code(error: &rusqlite::Error) -> i32 {
     }
 }
 
-/// `docs/reference/node.md` has the cause of each result code.
+/// The table at [`Error`] has the cause of each result code.
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
         let kind = match primary_code(&error) {

@@ -1,5 +1,13 @@
 //! The leader's timers for sessions and lock delays. The timers are not replicated: each leader restarts them, so a
 //! failover can only lengthen them.
+//!
+//! A session must never end early, or Patroni could start a second primary before the first has stepped down. So the timers
+//! use the monotonic clock, and a deposed leader confirms no renewal. An expiry is a log entry, whereas a renewal writes
+//! none.
+//!
+//! A session without a TTL is bound to a server by the check `serfHealth`. Its timer starts once that server has failed or
+//! left, and has not responded to Raft for 5 s. The timer keeps running if the server returns, and
+//! only a new leader resets it. A session with a TTL outlives its server, even if it lists that check.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,8 @@
 //! Decodes each command, gives it its [`Context`], and recognizes a result that is [in doubt](Doubt).
+//!
+//! A command that cannot be decoded is never skipped. That would make this server's state diverge, and its next snapshot
+//! would hide the cause. So a server that meets a command from a newer version stops until it is upgraded. If the command is
+//! of an earlier format that its build no longer handles, the server copies another's state instead.
 
 use std::any::TypeId;
 use std::io;

@@ -1,5 +1,30 @@
 //! Records this server's results, and holds the apply thread at one that is [in doubt](Doubt) until the other members
 //! have been asked.
+//!
+//! A server asks the others about an entry if:
+//! * it rejects a migration, or its build came after that change of format;
+//! * its format is pending, and it cannot decode a command, or rejects it for a reason other than a rule of the application;
+//! * the leader had another [meter](crate::Durable::meter);
+//! * another build may have applied the entry here, and the database is lost.
+//!
+//! If a member has recorded the same result, the server continues. If a member is past the entry without that record, the
+//! server is blocked and copies that member's state; repeated copies take at most a tenth of the time.
+//!
+//! # One success outweighs any number of rejections
+//! A rejection may come from one server's build or file, whereas a success may have been acknowledged to a client. So no
+//! majority decides between the two: the servers that reject copy the one that succeeded. Each server records its last 16,384
+//! rejections in its checkpoint, so that a restart causes no needless copy.
+//!
+//! If no member has recorded a result, a rejection counts once a quorum has responded, and so has every server that may have
+//! acknowledged the entry. Those are the leaders from the entry's term on, or every voter if one of them is unknown. A server
+//! that crashed and came back with another build may have lost its result, so its response does not count. It does count for
+//! a rejection by the data, because ordinary commands get those, and every crash would need an operator.
+//!
+//! The price is a round trip for each rejection during an upgrade, and writes that wait if the old leader dies with the only
+//! result. So the last server of a build delays its orderly stop by up to 10 s, until another has its results.
+//!
+//! An acceptance under another meter waits only for the servers that respond, because it loses no acknowledged write. If a
+//! server that was down gets another result, the next comparison of the replicas finds it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -22,6 +22,43 @@ pub type DatabaseResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
 /// The node has one transaction open at a time, and any number of views beside it. Commands, responses and rows are
 /// encoded and checked like the values of a [`Replicated`](crate::Replicated) state. A type that wraps another
 /// `Durable` must forward the provided methods too, above all `sync` and `migrate`.
+///
+/// # What happens at start
+/// The *checkpoint* records the last applied entry. A server applies only entries that are in its log on disk, so it can
+/// always check the one against the other. Back up, move and delete the database and the log together.
+///
+/// | the checkpoint is | the server |
+/// |---|---|
+/// | at the last compaction, or at a later entry of the log | applies only the entries after it |
+/// | behind the snapshot, or at index 0 after an interrupted restore | restores the snapshot, then applies the log |
+/// | not in a log that was compacted without a snapshot | reports damage: `StorageError::Corrupt` |
+/// | that of another cluster | refuses to start |
+/// | not in this log, and there is a snapshot | restores the snapshot, which replaces the contents of the database |
+/// | not in this log, and there is no snapshot | fails with Raft's `StartError::ForeignState`, which a node that was a member repairs |
+///
+/// A byte-level state machine with a checkpoint starts in the same way, but does not record its cluster.
+///
+/// # Compaction
+/// While another voter exists, a server compacts its log up to the checkpoint. It writes a snapshot only for a follower or
+/// for a call of `Raft::snapshot`, such as a backup, and deletes it once the log has moved on. The database is then the only
+/// local copy. If it is missing, a node copies the state from its peers; without a node, add a peer's snapshot to the store.
+///
+/// A sole voter keeps full snapshots. So does a server whose snapshot schedule is not adaptive, or whose `SnapshotStore`
+/// lacks `store_checkpoint`.
+///
+/// # Rollbacks
+/// The checkpoint records the fields of [`Row`](Self::Row). A build that lacks one of them refuses to start, since its
+/// backups would lack the values. To roll back, declare the field as removed in the old version.
+///
+/// At an orderly stop, the server scans its rows for up to a second. If it finds that a field is unused, the old version
+/// starts without that declaration. Only this scan sees the fields of flattened structs, and of untagged or internally
+/// tagged enums.
+///
+/// # SQL databases
+/// Implement [`scripts`](Self::scripts), so that the data refuses an edited migration; [`rejection`](Self::rejection) for
+/// every rejection, so that servers of two builds agree on it; and [`interrupt_when`](Self::interrupt_when). If the database
+/// enforces the budget of a command, implement [`meter`](Self::meter) too. A library raises [`revision`](Self::revision) when
+/// it changes a rule of its own.
 #[expect(clippy::missing_errors_doc, reason = "`DatabaseResult` describes them")]
 pub trait Durable: Send + Sync + 'static {
     /// A change of the state.
@@ -79,7 +116,7 @@ pub trait Durable: Send + Sync + 'static {
     /// Makes all earlier commits durable. No transaction is open meanwhile.
     ///
     /// With it, `commit` need not sync, as long as a power cut leaves the database at one of its commits. The node calls
-    /// it a few times a second under load, and keeps the log of all later commands.
+    /// it every 200 ms under load, at a stop and before it compacts the log, and keeps the log of all later commands.
     fn sync(&self) -> DatabaseResult<()> {
         Ok(())
     }
@@ -91,6 +128,8 @@ pub trait Durable: Send + Sync + 'static {
     /// first runs it as a trial, without a commit. If the data cannot be migrated, return the reason as the inner
     /// error: the transaction is then dropped, and the old format stays in force. `context.time` is when the
     /// leader began the migration.
+    ///
+    /// Writes wait during each trial. So the leader repeats a rejected one only after 5 s plus 100 times its duration.
     ///
     /// The default returns [`io::ErrorKind::Unsupported`], which means that there is nothing to migrate.
     fn migrate(

@@ -7,6 +7,10 @@
 //!              last command; "APr1" index:u64le: a rejected command
 //! control      its records, each behind its length:u32le
 //! ```
+//!
+//! The control state shares the application's log, because a second Raft group for autopilot's configuration and ledger would
+//! double the elections, and could have a different leader. So the entry's extensions mark the control commands. The agent's
+//! formats predate this wrapper, so its state machine applies those commands itself.
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};

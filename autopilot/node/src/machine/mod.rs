@@ -2,6 +2,18 @@
 //!
 //! A [`TypedState`] works on serde types, and a [`Raw`] one on bytes. For both, the node stores the control state. A
 //! [`Controlled`] one works on bytes and stores the control state itself.
+//!
+//! # Stored formats
+//! Each format is described in the module that writes it:
+//!
+//! | what | module |
+//! |---|---|
+//! | the kinds of log entries, the start of a snapshot, the checkpoint | `envelope` |
+//! | a typed command and its response; its trailer; several commands in one entry | `entries`; `command_meta`; `packed` |
+//! | a typed value, and the flag for a field that has its default | `codec`, `codec::msgpack` |
+//! | a typed state in a snapshot, and its header | `in_memory`, `on_disk::rows`, `store` |
+//! | a database's own records in the checkpoint | `on_disk::checkpoint` |
+//! | control commands, a change of format, the scripts that ran | `control`, `format_change`, `control::state` |
 
 pub mod control;
 

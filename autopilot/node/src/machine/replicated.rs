@@ -52,7 +52,10 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 
     /// Returns a hash by which replicas are compared, in place of the default one. That covers every serialized field.
-    /// Order counts in a `Vec`, a `VecDeque` and the other well-known ordered collections, and in no others.
+    ///
+    /// In the default hash, order counts in fields and elements of the types `Vec`, `VecDeque`, `LinkedList`, arrays,
+    /// slices, `SmallVec`, `ArrayVec`, `IndexMap`, `IndexSet` and `imbl::Vector`. Implement this method if the state has
+    /// any other collection whose order matters.
     ///
     /// Equal states must have equal hashes in every process, so do not use `RandomState`.
     fn digest(&self) -> Option<u64> {
@@ -99,7 +102,7 @@ pub struct Context {
     /// The [format](crate::Builder::format) that was in force when the command was committed.
     pub format: u32,
     /// The leader's clock when it accepted the command, in whole milliseconds. It is never earlier than the time of the
-    /// previous command.
+    /// previous command. So after a leader whose clock was ahead, it stands still until the real time reaches it.
     pub time: SystemTime,
     /// How much work a database may do for the command; see [`Builder::command_budget`](crate::Builder::command_budget).
     /// `None` means no limit: the state is in memory, or a member ran release 0.1.3 or earlier.

@@ -106,6 +106,7 @@ impl Header {
     /// The header of a state whose time is unknown.
     pub(crate) const INITIALIZED: Self = Self { unix_ms: 0, is_initialized: true };
 
+    /// Returns `unix_ms` as a little-endian `u64`, then a byte that says whether the state is initialized.
     pub(super) fn encode(self) -> Vec<u8> {
         [&self.unix_ms.to_le_bytes()[..], &[self.is_initialized.into()]].concat()
     }

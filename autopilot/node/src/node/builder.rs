@@ -47,6 +47,14 @@ type Open<S> = Box<dyn FnOnce(OpenContext<'_>) -> io::Result<(Machine, Arc<RwLoc
 type WithNode<S, T> = Box<dyn FnOnce(Node<S>) -> T + Send>;
 
 /// Configures a [`Node`]. The defaults are those of `autopilot agent`.
+///
+/// Each source of settings overrides the earlier ones, and only in what it names:
+/// 1. the defaults
+/// 2. the builder's calls, including [`Builder::setup`], in their order
+/// 3. under `main` and `run`: the file of `--config`, then environment variables, then flags
+///
+/// Tokens add up, and a later one replaces an earlier one with the same name. `[autopilot.policy]` is replaced whole. A
+/// reload reads all files again.
 #[must_use]
 pub struct Builder<S> {
     pub(crate) spec: ServerSpec,
@@ -94,6 +102,9 @@ impl<D: Durable> Node<OnDisk<D>> {
     ///
     /// `open` gets the data directory once it is locked, and may block. It opens the database there, or creates an
     /// empty one. It is also called with other directories, for example to try a backup before it is restored.
+    ///
+    /// An `open` that ignores its directory allows no such scratch database. Its backups are only decoded before a restore, and
+    /// its damaged files are not set aside.
     pub fn durable_builder(
         name: &str,
         open: impl Fn(&Path) -> DatabaseResult<D> + Send + Sync + 'static,
@@ -169,6 +180,10 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
     /// `open` gets the data directory once it is locked, and may block. It returns the state machine and the handle
     /// that [`Node::reader`] returns. The node keeps its own data across a restore, and does not call
     /// [`StateMachine::snapshot_header`].
+    ///
+    /// The node cannot decode this state machine's data. So set [`Builder::check_command`] and [`Builder::check_snapshot`],
+    /// which refuse invalid commands and backups. The node also puts no format into force: declare yours with
+    /// [`Builder::format`], and call [`Node::check_format`] on the leader before you use it.
     pub fn raw_builder<M: StateMachine>(
         name: &str,
         open: impl FnOnce(&Path) -> io::Result<(M, R)> + Send + 'static,
@@ -317,6 +332,15 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// For a [`TypedState`], a format is activated once every member supports it, and from then on no older
     /// server starts or joins. [`Context::format`](crate::Context::format) tells `apply` which rules to use. For other
     /// state machines, see [`Node::check_format`].
+    ///
+    /// Once a format is in force, each server compacts the earlier commands out of its log. So a later release may delete the
+    /// old rule, and return the new format from `required_format`.
+    ///
+    /// Without a new format, each version applies its own rule to the commands that arrive during an upgrade, and to those
+    /// that a server replays after a crash. Other earlier commands keep their effect, because the new version does not apply
+    /// them again: a server takes a snapshot or syncs its database at an orderly stop, and compacts its log in the background
+    /// after a change of format. With a database, it also does so after a change of build. A new server of another version
+    /// starts from a snapshot, and the initial state is in the log.
     pub const fn format(mut self, format: u32) -> Self {
         self.spec.application.format = format;
         self
@@ -349,6 +373,9 @@ impl<S: Send + Sync + 'static> Builder<S> {
     ///
     /// `GET` and `HEAD` need a token with a `read` or `write` prefix of the path without its leading slash. Other
     /// methods need a `write` prefix.
+    ///
+    /// The node's rate limits apply too. A browser may write only from a page of this server that was opened by IP address or
+    /// as `localhost`, or over HTTPS if it sends the header `X-Requested-With`.
     pub fn routes(mut self, routes: impl FnOnce(Node<S>) -> Router + Send + 'static) -> Self {
         self.routes.push(Box::new(routes));
         self
@@ -365,7 +392,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// It starts once the local state includes all committed commands, and is cancelled when the server loses
     /// leadership or stops. Its `Node` and all clones of it propose only in that term, and fail with
     /// [`Conflict`](ApiError::Conflict) afterwards. After an error or a panic the task starts again in a second, and
-    /// after `Ok` in the server's next term.
+    /// after `Ok` in the server's next term. The restore of a backup cancels it and starts it again.
     pub fn leader_task<F>(mut self, task: impl Fn(Node<S>) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), ApiError>> + Send + 'static,

@@ -17,6 +17,9 @@ impl<S: TypedState> Node<S> {
     ///
     /// On a follower the command may not be applied locally yet; [`Node::read`] waits for it.
     ///
+    /// No attempt begins after those 15 s, but the last one gets 5 s for its response, so that a refusal does not end as an
+    /// unknown outcome. A refusal that only an upgrade can resolve fails at once.
+    ///
     /// # Errors
     /// [`outcome`](ApiError::outcome) says whether the command was applied.
     pub async fn propose(&self, command: &S::Command) -> Result<S::Response, ApiError> {

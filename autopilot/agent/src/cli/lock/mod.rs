@@ -1,4 +1,19 @@
 //! `lock`: runs a command while it holds a lock.
+//!
+//! It follows Consul's lock protocol, so it excludes `consul lock` and Consul's client libraries, and refuses a key that holds
+//! a semaphore or other data. It follows the servers as they fail or are replaced.
+//!
+//! | event | effect on the command and all its descendants |
+//! |---|---|
+//! | the command exits | none: a daemon that it started keeps running, without the lock |
+//! | the lock is lost, or no renewal succeeds for 1.5 TTLs | SIGTERM, and SIGKILL a third of a TTL later |
+//! | `lock` gets SIGTERM, SIGINT or SIGHUP (except under `nohup`), or a signal kills the command | the same |
+//! | `lock` is suspended for an eighth of a TTL, or the command needs the terminal in a background job | the same. Ctrl-Z is ignored |
+//! | `lock` is killed | SIGKILL |
+//!
+//! A second process, `lock-supervisor`, is the command's parent and sends these signals. If a process cannot be killed, such
+//! as one under `sudo`, `lock` holds on to the lock until it exits. Orphaned descendants, a suspension and `nohup` are detected
+//! only on Linux.
 
 mod args;
 mod descendants;

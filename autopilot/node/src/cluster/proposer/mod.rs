@@ -2,6 +2,11 @@
 //!
 //! Each command goes through a client [`Session`], so it can be sent again after a failover. The session is named in
 //! the log entry's extensions. A session carries one command at a time, and the server keeps a bounded pool of them.
+//!
+//! A forwarded command can be lost at any point of a failover, and only the state machine can tell whether it was applied.
+//! That is worth the 29 bytes that a session adds to each command. The commands of a leader task need no session, because
+//! they are neither forwarded nor repeated after an unknown outcome. Followers forward commands in batches over the HTTP
+//! port, which already has TLS and authenticates servers.
 
 mod appender;
 mod batch;

@@ -1,6 +1,10 @@
 //! Decodes `MessagePack` that another version of the application wrote, and fails if that would drop a field's value.
 //!
 //! The writer flags each field that has its default value; only those may be dropped.
+//!
+//! Ignoring all unknown fields would make replicas differ. Refusing them all would stop every rolling upgrade that adds a
+//! field, because serde writes the new field into each command. With a schema, the leader could check a command alone, but
+//! serde cannot describe tagged enums or flattened structs. So the leader asks the members to decode it.
 
 use std::any::type_name;
 use std::cmp::Reverse;

@@ -3,7 +3,7 @@
 //! ```text
 //! "APd1"   term:u64le index:u64le of the last applied entry, then the header
 //! "APo1"   cluster:u64le, the id of the cluster that owns the database
-//! "APs1"   the shape of the rows, as MessagePack
+//! "APs1"   the shape of the rows (their fields, and sample rows), as MessagePack
 //! ```
 
 use std::collections::BTreeMap;

@@ -3,6 +3,10 @@
 //! ```text
 //! 0xc1 "APd1", the header, each row behind its length:u32le, a length of 0
 //! ```
+//!
+//! A database exports typed rows, because opaque bytes would leave the framing, the digest, the check of a backup and the
+//! rules for new fields to each application. With rows, the node does all four while it streams. The price is that each row
+//! is decoded again when a snapshot is written.
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 

@@ -3,6 +3,10 @@
 //! A member's metadata is part of its identity. Recipients and probe targets are encoded in a short form (address,
 //! generation and identity version), so a full identity appears only for the sender and for each update. Every length
 //! is checked before copying; a datagram is at most [`DATAGRAM_BYTES_MAX`].
+//!
+//! With the addresses, version and zone in the identity, they cannot disagree with the membership. Custom broadcasts of
+//! [foca] would be a second channel, which can lag. The cost is space: an identity has at most [`IDENTITY_BYTES_MAX`] bytes,
+//! which limits a server's metadata to 256.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
