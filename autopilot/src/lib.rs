@@ -14,7 +14,8 @@
 //! running `raft::Raft`.
 //!
 //! [`RaftApplication`] needs no gossip or registry. If you have one, implement [`ApplicationIntegration`] in its place,
-//! and report each server as a [`KnownServer`].
+//! and report each server as a [`KnownServer`]. Include `store_ledger` and `load_ledger`, so that operator overrides
+//! survive a failover.
 //!
 //! # Start autopilot when this server leads
 //!
@@ -43,6 +44,13 @@
 //! On the leader, [`Supervisor::current`] returns the [`Autopilot`] handle, and [`Autopilot::add_server`] adds a server.
 //! On any server, [`Supervisor::leader`] says where such a request must go. To keep operator overrides and tombstones
 //! across a failover, add [`RaftApplication::ledger`].
+//!
+//! Without a [`ManagedRaft`], you forward requests to the leader yourself. `Raft::propose_to_leader` and
+//! `Raft::call_leader` do that over Raft's transport.
+//!
+//! Consul's pattern, with one run on every server, works too: start it with [`Builder::reconciliation`] off. Call
+//! [`Autopilot::enable_reconciliation`] when the server gains leadership, and [`Autopilot::disable_reconciliation`]
+//! when it loses leadership.
 //!
 //! # Plug in a custom promoter
 //!
@@ -105,12 +113,15 @@
 //! # }
 //! ```
 //!
-//! [`Autopilot::explain`] says why a server has not been promoted or removed.
+//! [`Autopilot::explain`] says why a server has not been promoted or removed. On a follower without the leader's
+//! statistics, and while `known_servers` keeps failing, [`State::is_health_known`] and [`State::healthy`] are false.
+//! `examples/query_health.rs` is a complete program.
 //!
 //! # Remove dead servers now
 //!
 //! Autopilot removes dead servers by itself if [`Config::cleanup_dead_servers`] is set. [`Autopilot::remove_dead_servers`]
-//! waits neither for the grace period nor for a replacement, but keeps the quorum and [`Config::min_quorum`].
+//! waits neither for the grace period nor for a replacement, but keeps the quorum and [`Config::min_quorum`]. It
+//! would remove a dead voter of three, and the finding `few-voters` would then report the remaining two.
 //!
 //! ```
 //! # #[cfg(feature = "raft")] {
@@ -212,6 +223,22 @@ pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 pub use raft_types::{input, redact};
 
 /// The machines that a cluster needs, for an autoscaler.
+///
+/// `Autopilot::capacity` returns how many servers the cluster should have (`wanted`), which
+/// machines to start, with which tags and in whose place (`missing`), and which to terminate (`terminable`).
+/// `Autopilot::capacity_changes` subscribes to it. The rules are those of `docs/operations/auto-scaling.md`, with
+/// `remove_server` in place of `force-leave`.
+///
+/// * State the size with `RaftApplication::capacity(CapacityConfig::default().with_wanted_servers(5))`, or implement
+///   `ApplicationIntegration::capacity_config`.
+/// * Only a leader with a quorum returns a value. Do nothing on `None`.
+/// * A server is missing until another has joined, so subtract the machines that are still booting.
+/// * The tags of a missing machine are that of the promoter's `failure_domain`, and those that it names in
+///   `requirements`.
+/// * A machine is listed as terminable for 15 minutes.
+/// * A leader cannot see that a server is fenced or that its log conflicts (`Metrics::fence` and `Metrics::conflict` on
+///   that server). Send that in `MemberReport::unique_writes`, so that its machine is kept. Only a stored ledger
+///   carries that across a failover or a recovery.
 pub mod capacity {
     pub use crate::model::{
         Capacity, CapacityConfig, Machine, MissingServer, TerminableServer, TerminationCause,

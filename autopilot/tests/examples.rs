@@ -66,3 +66,41 @@ fn library_guide_quotes_the_server() {
     let guide = include_str!("../../docs/guides/library.md");
     assert_quotes(guide, "Run it as three processes", include_str!("../examples/follow_leadership.rs"));
 }
+
+/// A doctest would not run a `#[test]` function, so the guide's promoter and its test are repeated below.
+#[test]
+fn library_guide_quotes_the_promoter_and_its_test() {
+    let guide = include_str!("../../docs/guides/library.md").replace("```rust\n", "```rust,ignore\n");
+    assert_quotes(&guide, "Write a promoter", include_str!("examples.rs"));
+}
+
+struct OnePerRack;
+
+impl autopilot::Promoter for OnePerRack {
+    fn name(&self) -> &str {
+        "one-per-rack"
+    }
+
+    fn changes(&self, input: &autopilot::PromoterInput<'_>) -> autopilot::Changes {
+        let mut racks = std::collections::BTreeSet::new();
+        let servers = input.reliable_voters().chain(input.candidates());
+        // A server without the tag counts as a rack of its own.
+        let voters = servers.filter(|server| server.meta.get("rack").is_none_or(|rack| racks.insert(rack)));
+        input.changes_to(voters, "one voter per rack")
+    }
+}
+
+#[test]
+fn each_rack_gets_one_voter() {
+    use autopilot::testing::{Conformance, Situation};
+
+    // n1 leads. Rack c has no voter, and an operator has barred n3 from promotion.
+    let mut cluster = Situation::new("n1").voter("n2").nonvoter("n3").nonvoter("n4").cordoned("n3");
+    for (server, rack) in [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "c")] {
+        cluster = cluster.meta(server, "rack", rack);
+    }
+    cluster.settle(&OnePerRack);
+    assert_eq!(cluster.voters(), ["n1", "n2", "n4"]);
+
+    Conformance::new().tag("rack", ["a", "b", "c"]).situation(cluster).check(&OnePerRack);
+}

@@ -14,6 +14,35 @@ use crate::zones::tag;
 
 /// Moves votes and leadership to servers on the highest version (blue/green), or tracks the servers as they
 /// restart on it (rolling). A server is never demoted because its version is unknown.
+///
+/// If a voter fails during an upgrade and several standbys are equally well placed, their versions are preferred in this
+/// order: the current one, the new one, one that an earlier upgrade replaced, and one whose canary has not passed.
+///
+/// # The number of voters
+///
+/// A blue/green upgrade keeps the number of voters that the cluster had before it. The policy remembers that number
+/// until all servers run one version, and the ledger passes it to the next leader. The state details show it as
+/// `voters-wanted`.
+///
+/// | event | the number |
+/// |---|---|
+/// | you remove servers without replacements, or lower `target` | falls with the voters |
+/// | you add servers of the old version before a new one votes, or raise `target` and have such servers | grows |
+/// | only the new version votes, and it has more servers | grows towards the number that `target`, `zones` or `spread` sets; without them, to three |
+/// | it is even, the servers are replaced one by one, and a replacement is waiting | grows by one |
+/// | six or more servers all vote, and about half of them are upgraded | is odd for that time, so that no leader mistakes them for a cutover |
+/// | the target version changes, as in a rollback | is taken again from the stable size |
+///
+/// If nothing is remembered, the policy takes autopilot's stable size. A new leader without a ledger has none, and the
+/// voters then decide:
+///
+/// | voters | estimate |
+/// |---|---|
+/// | an old server is a standby, or new standbys are ready to replace all old voters | those of the version that has more: a cutover is under way |
+/// | otherwise | all of them, except a canary |
+///
+/// The first row also applies if both versions were promoted in full before you enabled the policy. If an estimate is
+/// too high, the upgrade waits for more servers; remove old ones to lower it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]

@@ -68,6 +68,14 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Change over from `supervise`
+///
+/// A program that calls [`supervise`] can change to a `ManagedRaft` in a rolling upgrade, if the wrappers of its state
+/// machine keep their order. While the leader runs the old program, members restart and [`join`](Self::join) as usual,
+/// but `propose`, `health`, `stop` and every other call that needs the leader fail with [`CallError::Unsupported`]. So
+/// keep both ends of your own forwarding until the last server is upgraded. The stored data is the same, so you can
+/// also roll back.
 #[derive(Clone, Debug)]
 pub struct ManagedRaft {
     raft: Raft,
@@ -139,6 +147,9 @@ impl ManagedRaft {
     /// also asks the members that it knows, and stays in their cluster. The call never creates a cluster. It waits for one
     /// without a time limit, and meanwhile the error of [`health`](Self::health) says why.
     ///
+    /// The tags replace those that the server had. A server may restart at a new address, as long as a quorum stays
+    /// where it was. If more have moved and no leader is elected, move them back, and then move one at a time.
+    ///
     /// # Errors
     /// [`ManagedError::Refused`] with the code `kept-out` if this server has left, until [`add_server`](Self::add_server)
     /// is called on a member. [`ManagedError::Waiting`] if a running member has its id or address.
@@ -204,7 +215,8 @@ impl ManagedRaft {
     ///
     /// # Errors
     /// See [`ProposeError`]. A retry may apply the command twice if [`ProposeError::may_be_applied`];
-    /// [`raft::sessions`] prevent that.
+    /// [`raft::sessions`] prevent that: wrap the state machine in a `SessionStateMachine`, and use
+    /// `Session::open_on_leader` and `SessionRequest::send_to_leader`.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, ProposeError> {
         self.raft.propose_to_leader(command).await
     }

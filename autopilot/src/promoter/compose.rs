@@ -10,6 +10,9 @@ use crate::model::{ServerState, State};
 
 /// Combinators for every [`Promoter`]. The result keeps the original's name and settings, the details that it reports,
 /// and its memory.
+///
+/// Prefer these to a filter inside [`Promoter::changes`]. Voters that are barred here keep their votes while too few
+/// servers are eligible, whereas a filter tells autopilot that you want fewer voters.
 pub trait PromoterExt: Promoter + Sized {
     /// Allows a vote only to the servers for which `may_vote` returns true. Other voters are demoted with this reason,
     /// unless too few eligible servers would remain for the number of voters that this promoter asks for.

@@ -46,6 +46,42 @@ use crate::model::{Config, DeadClass, NodeType, Overrides, ServerState, State, c
 /// [wrapped](Promoter::wrapped) promoter, if there is one, but [`Promoter::with_settings`] and
 /// [`Promoter::describe`] do not. Test a promoter with
 /// [`Conformance`](crate::testing::Conformance).
+///
+/// Propose the end state, and nothing once it is reached. Autopilot orders the steps, takes one per round, and refuses
+/// an unsafe one with a reason. It may suspend demotions, so do not rely on them. Operators read the reason of each
+/// change in `explain` and in the audit log.
+///
+/// # Wrappers
+///
+/// [`PromoterExt`] adds a rule to any promoter. For a wrapper type of your own, return the inner promoter from
+/// [`Promoter::wrapped`], and it handles the optional methods that you leave out. Two are not forwarded:
+///
+/// * [`Promoter::describe`] calls your own [`Promoter::node_type`] and [`Promoter::server_details`].
+/// * [`Promoter::with_settings`] fails until you implement it. It returns a new promoter, and the inner one cannot
+///   rebuild your wrapper.
+///
+/// `Arc<dyn Promoter>` and `Box<dyn Promoter>` are promoters too.
+///
+/// # Memory
+///
+/// Keep state between rounds in the [`PromoterMemory`], which holds up to 32 KiB of typed values by key. Each round
+/// calls [`Promoter::remember`] to update it, and [`Promoter::changes`] reads it from [`PromoterInput::memory`].
+/// `CoolOff` in `examples/custom_promoter.rs` is an example.
+///
+/// The memory is recorded for replay, and stored in the ledger after each reconciliation, so a crash of the leader loses
+/// at most the changes of one reconcile interval. Leaders share no clock, so measure time with [`PromoterMemory::age`].
+/// The conformance suite rejects a stored [`Time`].
+///
+/// # Faults
+///
+/// A promoter is faulty if it panics, times out, exceeds the limit on its memory, transfers leadership endlessly, or
+/// promotes and demotes the same server. Each fault raises the finding `promoter-fault`, and fails
+/// [`Autopilot::preview`](crate::Autopilot::preview). [`Situation::settle`](crate::testing::Situation::settle) and
+/// the conformance suite catch all but the timeout.
+///
+/// Autopilot still evaluates health. It removes no server without a result from [`Promoter::keep_failed`], which is
+/// missing after any timeout. A blocked promoter occupies one thread, and is not called again until it returns. Neither
+/// the control loop nor a stop of autopilot waits for it.
 pub trait Promoter: Send + Sync + 'static {
     /// A short name for decisions and logs.
     fn name(&self) -> &str;

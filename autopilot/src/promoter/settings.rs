@@ -121,6 +121,20 @@ impl Schema {
 
 /// A promoter whose fields are its settings. They are recorded with each decision, and
 /// [`Promoter::with_settings`] replaces them. To validate them, use serde's `try_from`.
+///
+/// `with_settings` returns a copy with some fields replaced, and refuses an unknown or invalid field. It accepts serde
+/// aliases, merges nested structs, and replaces maps and lists. The ready-made `Policies` and the results of
+/// [`PromoterExt`](crate::PromoterExt) support it too. `Heaviest` in `examples/custom_promoter.rs` is an example.
+///
+/// To apply new settings:
+///
+/// 1. Try the copy with [`Autopilot::preview`](crate::Autopilot::preview).
+/// 2. Store the settings in your replicated state, so that every leader has the same.
+/// 3. Return the copy from [`RaftApplication::promoter_from`](crate::RaftApplication::promoter_from) or
+///    [`ApplicationIntegration::promoter`](crate::ApplicationIntegration::promoter), which each round calls.
+///
+/// A node of `autopilot-node` does that for you. If a later version of your promoter rejects a stored field, the node
+/// uses that field's default, and shows the finding `promoter-setting-ignored`.
 #[derive(Clone, Debug, Default)]
 pub struct Configurable<P>(P);
 

@@ -32,8 +32,37 @@ type Tags = dyn Fn(&ServerId) -> BTreeMap<String, String> + Send + Sync;
 /// Raft configuration, and the leader's heartbeats are the failure detector.
 /// *Requires feature `raft`.*
 ///
-/// [`ManagedRaft`](crate::ManagedRaft) sets one up for you. A server that was removed for silence is readmitted when it returns with its data. Any other joins through
-/// [`Autopilot::add_server`](crate::Autopilot::add_server).
+/// [`ManagedRaft`](crate::ManagedRaft) sets one up for you. The methods that take a function call it in every round.
+/// Have it read your replicated state, so that every leader has the same settings.
+///
+/// # Add a server
+///
+/// With the full API, store the server's tags on the leader, and then add it. That needs [`RaftApplication::ledger`].
+///
+/// ```
+/// use autopilot::{ApplicationError, Autopilot, ledger::ReplicatedLedger};
+///
+/// async fn join(raft: &raft::Raft, ledger: &ReplicatedLedger, autopilot: &Autopilot) -> Result<(), ApplicationError> {
+///     ledger.set_tags(raft, "n4", [("rack", "b")]).await?;
+///     autopilot.add_server("n4", "10.0.0.4:8300").await?;
+///     Ok(())
+/// }
+/// ```
+///
+/// # Returning servers
+///
+/// A server that was removed for silence is readmitted automatically, as a non-voter, if it returns at its address
+/// with its data while autopilot still remembers it. One that left, or was removed by its id, needs
+/// [`Autopilot::add_server`](crate::Autopilot::add_server). One that lost its data after its removal for silence needs
+/// either that or [`ManagedRaft::join`](crate::ManagedRaft::join).
+///
+/// # Restores and log reads
+///
+/// [`Raft::restore`] replaces only your state. The members stay. So do the ledger and the tags, unless a wrapper hides
+/// the ledger's snapshot header, which raises the finding `ledger-wrapper`. To time or log commands, use
+/// [`raft::InterceptStateMachine`], which forwards that header.
+///
+/// [`Raft::entry`] also returns the ledger's records. [`ReplicatedLedger::is_record`] tells them from your commands.
 pub struct RaftApplication {
     raft: WeakRaft,
     dead_after: Duration,
@@ -125,8 +154,13 @@ impl RaftApplication {
     /// Stores the ledger in the replicated state, so that it survives a failover.
     ///
     /// That adds a kind of command, so the first ledger is not stored while a member reports that it has no
-    /// [`LedgerStateMachine`]. Members that are down or run 0.1.3 or earlier cannot report that. If you have any, give
-    /// every server the state machine first, and add this call in the next rollout.
+    /// [`LedgerStateMachine`], and the finding `ledger-wrapper` names that member. Under a
+    /// [`ManagedRaft`](crate::ManagedRaft) it also waits while a member is down or runs hashicorp/raft; under
+    /// [`supervise`](crate::supervise) it does not.
+    ///
+    /// The check misses members that run 0.1.3 or earlier, and fails if a wrapper of yours adds or hides a snapshot
+    /// header. The safe order for a running cluster is therefore to give every server the state machine first, and to
+    /// add this call in the next rollout.
     #[must_use]
     pub fn ledger(self, ledger: ReplicatedLedger) -> Self {
         Self { ledger: Some(ledger), ..self }

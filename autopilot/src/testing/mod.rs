@@ -27,6 +27,9 @@
 //! let round = Situation::new("n1").voter("n2").nonvoter("n3").nonvoter("n4").round(&Three);
 //! assert_eq!(round.plan.step.unwrap().step, Step::Promote { id: "n3".into(), address: "n3.test:8300".into() });
 //! ```
+//!
+//! To test a promoter against the rounds of a real cluster, pass
+//! [`Autopilot::recorded_rounds`](crate::Autopilot::recorded_rounds) to a [`Replay`](crate::core::Replay).
 
 #[cfg(feature = "tokio")]
 mod autopilots;

@@ -37,6 +37,24 @@ type ToNode<Id, Node> = Box<dyn Fn(&ServerId, &ServerAddress) -> Option<(Id, Nod
 
 /// The autopilot adapter for one openraft server; `R` is its `openraft::Raft`. A server's id is the `Display`
 /// of its node id.
+///
+/// | | openraft 0.9 | openraft 0.10 |
+/// |---|---|---|
+/// | compare and set | no: the adapter rereads the members | yes |
+/// | last contact | inferred from log progress | from the leader |
+/// | no-op | `with_noop`, or a repeated membership entry | a blank entry |
+/// | a snapshot transfer counts as progress | no | while the member responds |
+///
+/// # Failures
+///
+/// * A leader that fails or restarts during a change can leave a joint configuration. Autopilot finishes the change,
+///   and a server that loses its vote stays as a learner.
+/// * A partitioned openraft leader does not step down, so the adapter issues linearizable reads. If one is pending for
+///   3.5 s and no entry is applied, it raises the alarm `leader-unconfirmed`.
+/// * openraft reports no latencies, so the time that a member needs for a write probe counts as its sync time.
+/// * On a stable 0.10, a member whose disk hangs still responds to heartbeats, so only its lag and the write probes
+///   reveal it.
+/// * If openraft's core panics, `view` fails and the supervisor stops.
 pub struct OpenRaftCluster<R: RaftApi> {
     raft: R,
     address: ToAddress<R::Id, R::Node>,
