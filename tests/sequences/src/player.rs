@@ -321,9 +321,7 @@ impl<C: Cluster> Player<C> {
             return Ok(());
         }
         self.script.judge.check_end(&self.cluster.report())?;
-        if let Some(scaler) = &self.script.scaler {
-            scaler.check_size(self.script.shape, &self.script.judge, &self.cluster.report())?;
-        }
+        self.check_size()?;
         if !self.script.judge.bars.is_empty() || !self.script.judge.removed.is_empty() {
             self.change_leader(Duration::ZERO)?;
             self.script.judge.check_ledger(&self.cluster.report())?;

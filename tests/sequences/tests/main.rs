@@ -136,3 +136,14 @@ fn dead_voter_of_four_is_demoted_once_the_hold_of_another_has_ended() {
 fn leader_that_finds_no_successor_for_its_leave_keeps_no_hold() {
     play::<ThroughFollower>(Three, &[(AtOnce, Cordon("n3")), (Settled, Leave("n2")), (AtOnce, Leave("n1"))]);
 }
+
+#[test]
+fn surplus_server_is_reported_once_its_listing_has_expired() {
+    let events = [
+        (AtOnce, Scale(Stated, Quick)),
+        (AtOnce, LongReboot("n4")),
+        (AtOnce, Drain("n1")),
+        (Settled, LongReboot("n2")),
+    ];
+    play::<Model>(Standby, &events);
+}

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use autopilot::ServerId;
+use autopilot::capacity::Capacity;
 use autopilot::core::requests::Request;
 use autopilot::health::MemberReport;
 
@@ -112,6 +113,21 @@ impl<C: Cluster> Player<C> {
         self.finish_terminations(&mut scaler)?;
         self.script.scaler = Some(scaler);
         Ok(())
+    }
+
+    /// Checks that the cluster has its stated size, or says why not. A server that returned while its machine was listed may
+    /// still be terminated, so the cluster must not call it surplus until the listing has expired.
+    pub(super) fn check_size(&mut self) -> Verdict {
+        let judge = &self.script.judge;
+        if self.size_verdict().is_err() && judge.listed.iter().any(|id| judge.running.contains_key(id)) {
+            self.wait(Capacity::LISTING_LASTS)?;
+        }
+        self.size_verdict()
+    }
+
+    fn size_verdict(&self) -> Verdict {
+        let Some(scaler) = &self.script.scaler else { return Ok(()) };
+        scaler.check_size(self.script.shape, &self.script.judge, &self.cluster.report())
     }
 
     /// Gives a new server the name or address of the one that it replaces, if the provider does that.
