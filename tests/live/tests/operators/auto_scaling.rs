@@ -1,4 +1,4 @@
-//! Runs the script of the manual's page on auto-scaling. `LIVE_KILLS` sets how many machines are killed.
+//! Runs the manual's script for auto-scaling groups. `LIVE_KILLS` sets how many machines are killed.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -28,12 +28,10 @@ impl Cloud {
             self.write(name, &format!("#!/bin/sh\n{body}"));
             fs::set_permissions(self.0.path().join(name), Permissions::from_mode(0o755)).expect("a file");
         }
-        let page = document("docs/operations/auto-scaling.md");
-        let (_, block) = page.split_once("```bash\n").expect("the script");
-        let (script, _) = block.split_once("```").expect("the end of the script");
+        let script = document("docs/operations/scale.sh");
         let path = format!("{}:{}", self.0.path().display(), std::env::var("PATH").unwrap_or_default());
         let mut bash = Command::new("bash");
-        bash.args(["-c", script, "script", "3"]).env("PATH", path).env("no_proxy", "*");
+        bash.args(["-c", &script, "script", "3"]).env("PATH", path).env("no_proxy", "*");
         Process::start(bash.current_dir(&self.0).stdin(Stdio::null()))
     }
 

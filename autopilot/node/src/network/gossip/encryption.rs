@@ -235,7 +235,7 @@ mod tests {
         }
     }
 
-    /// The migration steps of docs/operations/gossip-encryption.md.
+    /// The migration steps of docs/operations/security.md.
     #[test]
     fn adjacent_rotation_steps_interoperate() {
         let enabling = [
