@@ -1,4 +1,7 @@
 //! In-memory metrics of the last hour, for the web UI's charts.
+//!
+//! `GET /v1/agent/history` returns the leader's: one sample every 10 s of the failure tolerance, the longest time since
+//! contact with a voter, and the commit index.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -3,6 +3,10 @@
 //!
 //! It is a directory of gzip files with one round per line, each named after its creation time in milliseconds. Rounds
 //! are similar, so each takes a few hundred bytes. Nothing is synced: a power failure loses the last seconds.
+//!
+//! Each leader stores its own rounds. Memory holds at most 1,024 and is lost with the leader. Replicating rounds would make
+//! every server write each one, most heavily while the cluster is degraded. Storing only the rounds with changes is not
+//! enough, because health depends on consecutive rounds.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use autopilot_operator::api::AutopilotConfiguration;
+use autopilot_operator::api::configuration::AutopilotConfiguration;
 use autopilot_operator::duration::GoDuration;
 use autopilot_operator::settings::Policy;
 use serde_json::{Value, json};

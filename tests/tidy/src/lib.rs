@@ -206,8 +206,9 @@ fn every_endpoint_has_documented_example() {
         .expect("the transcript");
     let blocks = [&document, &transcript].into_iter().flat_map(|page| page.split("```sh example").skip(1));
     let examples: Vec<&str> = blocks.filter_map(|part| part.split("```").next()).collect();
-    let (_, internal) =
-        document.split_once("| internal endpoint |").expect("the table of internal endpoints");
+    let module = std::fs::read_to_string(repository().join("autopilot/node/src/server/endpoints.rs"))
+        .expect("the table of all endpoints");
+    let (_, internal) = module.split_once("| internal endpoint |").expect("the table of internal endpoints");
     let internal = internal.split("\n\n").next().unwrap_or(internal);
     let missing: Vec<&&str> = paths
         .iter()
@@ -215,14 +216,12 @@ fn every_endpoint_has_documented_example() {
             let prefix =
                 path.split('{').next().expect("split yields at least one part").trim_end_matches('/');
             // `leave` stops the server, and only servers call the internal endpoints. Other tests call them.
-
-            let has_example = **path == "/v1/agent/leave"
-                || internal.contains(prefix)
-                || examples.iter().any(|example| example.contains(prefix));
-            !(has_example && document.contains(prefix))
+            let has_example =
+                **path == "/v1/agent/leave" || examples.iter().any(|example| example.contains(prefix));
+            !(internal.contains(prefix) || (has_example && document.contains(prefix)))
         })
         .collect();
-    assert!(missing.is_empty(), "no example in docs/reference/http-api.md for {missing:?}");
+    assert!(missing.is_empty(), "not in docs/reference/http-api.md, or without an example: {missing:?}");
 }
 
 /// On crates.io, `raft` and `autopilot` are unrelated crates. `cargo package` strips `path` and would depend on those,
@@ -255,8 +254,9 @@ fn table_of_contents_lists_every_page() {
 
 #[test]
 fn reference_lists_every_configuration_key() {
-    let page =
-        std::fs::read_to_string(repository().join("docs/reference/configuration.md")).expect("the reference");
+    let read =
+        |name| std::fs::read_to_string(repository().join("docs/reference").join(name)).expect("a page");
+    let page = read("configuration.md") + &read("settings.md");
     let mut keys = Vec::new();
     for source in files("autopilot/node/src/config", ".rs") {
         // The structs that the file is parsed into.
@@ -272,5 +272,5 @@ fn reference_lists_every_configuration_key() {
     }
     assert!(keys.len() >= 50, "the structs have moved: {keys:?}");
     keys.retain(|key| ![format!("`{key}`"), format!("{key}]")].iter().any(|form| page.contains(form)));
-    assert!(keys.is_empty(), "not in docs/reference/configuration.md: {keys:?}");
+    assert!(keys.is_empty(), "not in configuration.md or settings.md: {keys:?}");
 }

@@ -1,4 +1,7 @@
 //! `kv`: the replicated key-value store.
+//!
+//! In every command but `import`, `/a` finds both `a` and `/a`. If both exist, `export` and listings show both. A proxy
+//! that merges slashes hides `/a`.
 
 use std::io::{self, IsTerminal, Write};
 

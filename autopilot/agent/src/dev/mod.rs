@@ -2,6 +2,10 @@
 //!
 //! Plain `dev` starts servers and displays them until Ctrl-C. `dev --story` runs a scripted scenario (a "story" in the
 //! CLI) and reports how long each phase took. Everything runs on loopback, in a directory that is removed on exit.
+//!
+//! The servers are child processes, so that the demo shows what an operator would see. Tasks in one process would start
+//! faster, but could not demonstrate SIGKILL or real ports. They check health every 500 ms and reconcile every second. A
+//! second Ctrl-C kills them instead of waiting for them.
 
 mod cluster;
 mod directory;

@@ -2,6 +2,24 @@
 //!
 //! One that waits is a *watch*. It waits on this server, and the node answers it from the leader if this server falls
 //! behind.
+//!
+//! The index of a response advances when the requested keys change or are deleted. It can also advance without a change
+//! after a restart, or after thousands of deletions nearby. `X-Consul-LastContact` is 0 for a plain read in the default
+//! mode, and 9223372036854 if the server has not been current since it started.
+//!
+//! For a watch that is not `stale`:
+//!
+//! * If its server falls behind, loses its link to the leader or is removed, then after about 3 s that server asks the
+//!   leader once a second which of its watches have changed.
+//! * It looks for a leader for 5 s, like a plain read: when it begins, and when its `wait` ends. So an outage can delay its
+//!   response, and so can a queue for memory.
+//! * It returns after a restore, a recovery, or a choice between two sides.
+//!
+//! A watch returns after about a second if the cluster has not reached its `index`, as after a rebuild from a backup. A
+//! `stale` one needs its server to hear from the leader for that, and fails with 500 on a server that was removed.
+//!
+//! Once admitted, a watch never gets 429. Watches with the same path and query share one encoded response to a change, if
+//! that is not very large.
 
 use std::time::Duration;
 

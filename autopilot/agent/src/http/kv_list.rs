@@ -1,4 +1,7 @@
 //! Streams a list of keys as JSON, in chunks.
+//!
+//! A long listing has no `Content-Length`, and shows the state at the time of the request. If the server dies midway, the
+//! final chunk is missing, which clients report as an error. An HTTP/1.0 client cannot detect that.
 
 use std::io;
 

@@ -1,4 +1,8 @@
 //! The handlers of `/v1/session`, and the acquisition and release of keys.
+//!
+//! `renew`, `info`, `list` and `node` return a list of sessions; the last three return `[]` if there is none. `node/:name`
+//! matches a session's `Node`. `destroy` returns `true` even if the session has ended. A holder may repeat `acquire`, which
+//! keeps `LockIndex`, and so does `release`.
 
 use std::sync::Arc;
 use std::time::Instant;

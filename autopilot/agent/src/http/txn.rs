@@ -1,6 +1,8 @@
 //! The handler of `/v1/txn`: atomic transactions on keys.
 //!
 //! Unlike in Consul, read-only transactions also go through the log.
+//!
+//! A transaction is one log entry, and each operation sees the effects of earlier ones. Base64 values may have line breaks.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -99,6 +99,14 @@ pub struct AgentConfig {
     /// Bootstrap a cluster once this many servers see each other; 0 only joins.
     pub bootstrap_expect: u32,
     /// Gossip addresses to join, `host:port`, or `exec=` and a shell command that prints some.
+    ///
+    /// A command is repeated with pauses of 3 s to a minute. The log has the end of a failed run's standard error, and
+    /// clients never see its output.
+    ///
+    /// A server also retries the peers that it has known and that did not leave gracefully, twice a second and 32 at a
+    /// time. A retry admits only a server with the same id or name, not another one that now has the address. While the
+    /// server reaches any peer, it forgets those that have been silent for 72 hours. If `known-servers.json` is missing or
+    /// damaged, it tries the Raft members' hosts on its own gossip port number.
     pub join: Vec<String>,
     /// Failure domain; empty when there is none.
     pub zone: String,

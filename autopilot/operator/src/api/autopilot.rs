@@ -24,7 +24,8 @@ pub struct Health {
     /// Running servers that are not members. Omitted if empty.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub locked_out: Vec<LockedOut>,
-    /// Notes for operators. Omitted if empty.
+    /// Findings, with autopilot's first and then `out-of-space`. Omitted if empty. A text calls a server by its name if
+    /// that is known, while fields such as `ID` and `Server` have its id.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Reason>,
     /// The machines to start and to terminate. Omitted unless it lists one.
@@ -54,15 +55,17 @@ pub struct ServerHealth {
     pub id: String,
     pub name: String,
     pub address: String,
-    /// The server's gossip status, named after Consul's gossip library.
+    /// The server's gossip status, named after Consul's gossip library: `alive`, `failed`, `left` or `none`.
     pub serf_status: String,
     pub version: String,
     pub leader: bool,
+    /// If the leader has never heard from an unhealthy server, this counts from `stable_since`.
     pub last_contact: GoDuration,
     pub last_term: u64,
     pub last_index: u64,
     pub healthy: bool,
     pub voter: bool,
+    /// When `healthy` last changed.
     pub stable_since: String,
     /// Extension: why the server is unhealthy. Omitted if empty.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
@@ -160,6 +163,7 @@ impl From<ZoneState> for Zone {
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct Upgrade {
+    /// As in Consul Enterprise, or `halted` after a failed canary.
     pub status: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub target_version: String,

@@ -15,7 +15,7 @@ const SHOWN_MAX: usize = 5;
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct Capacity {
-    /// How many servers the cluster should have, including non-voters.
+    /// How many servers the cluster should have, including standbys and read replicas.
     pub wanted: usize,
     pub missing: Vec<MissingServer>,
     pub terminable: Vec<TerminableServer>,
@@ -32,7 +32,8 @@ pub struct MissingServer {
     pub replaces: Option<Machine>,
 }
 
-/// A machine that the cluster does not need.
+/// A machine that the cluster does not need. Its cause is `replaced` or `surplus`. It can stay listed after its
+/// termination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]

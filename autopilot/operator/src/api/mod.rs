@@ -2,7 +2,7 @@
 //! lacks are extensions.
 //!
 //! Every field has a default, so a response from another version that omits one can still be shown.
-#![allow(missing_docs, reason = "the fields are the JSON keys that docs/reference/http-api.md describes")]
+#![allow(missing_docs, reason = "most fields are JSON keys of Consul's API")]
 
 pub mod autopilot;
 pub mod capacity;
@@ -88,6 +88,8 @@ pub struct Member {
     pub name: String,
     pub addr: String,
     pub port: u16,
+    /// These include `role` (always `consul`), `id`, `dc`, `port`, `raft_addr`, `http_addr`, `build`, `vsn`, `zone`,
+    /// `read_replica` and `expect`. A server that is part of a cluster adds `bootstrap`, and that cluster's id as `cluster`.
     #[serde(deserialize_with = "none_is_default")]
     pub tags: BTreeMap<String, String>,
     pub status: u8,

@@ -1,4 +1,6 @@
 //! `GET /v1/operator/autopilot/capacity`.
+//!
+//! The leader first confirms that it has a quorum, also with `stale`. The index of the response is not a log index.
 
 use std::sync::Arc;
 

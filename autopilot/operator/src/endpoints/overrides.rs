@@ -1,6 +1,9 @@
 //! `/v1/operator/autopilot`: operator overrides, safe-to-stop checks and tombstones. Consul has no equivalent.
 //!
 //! The response to an override is sent once it is replicated, so that it survives a failover.
+//!
+//! `why` and `by` may not have control characters. Without `by`, the actor is the token's name, or else `operator`. An
+//! ambiguous server name is rejected with the matching ids.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,7 +22,7 @@ use crate::journal::{self, ClockReading};
 use crate::names::Names;
 use crate::notes;
 
-/// Explains the status of one server, by id or name, or of all.
+/// Explains the status of one server, by id or name, or of all. For a removed server, gives the actor, time and reason.
 pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
     let state = autopilot.state();
@@ -100,7 +100,8 @@ fn to_sentence(phrase: &str) -> String {
 /// The key in a server's `details` under which the promoter says why it is a non-voter.
 const NO_VOTE: &str = "no-vote";
 
-/// Returns the steps that autopilot would take next, and the machines that it needs.
+/// Returns the steps that autopilot would take next, and the machines that it needs. `?format=text` returns sentences,
+/// which cannot be applied.
 pub(crate) async fn plan(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let plan = context.autopilot()?.plan().await?;
     let plan = PlanWithCapacity { plan, capacity: context.capacity().filter(Capacity::lists_machines) };
@@ -141,7 +142,8 @@ pub(crate) async fn prune(context: Arc<Context>, request: Arc<Call>) -> Result<R
     Ok(Reply::json(&request, &body))
 }
 
-/// Returns the latest rounds with their inputs, one per line, oldest first.
+/// Returns the latest rounds, one per line, oldest first: the time, all inputs, the `evidence` from reports and
+/// measurements, and the chosen step.
 pub(crate) async fn inputs(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let last = request.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;

@@ -1,5 +1,7 @@
 //! Endpoints, and the router that serves them. The router reads each request into a [`Call`] and passes that to a
 //! [`Gateway`].
+//!
+//! `OPTIONS` on an endpoint returns 200 and `Allow`.
 
 use std::fmt;
 use std::pin::Pin;

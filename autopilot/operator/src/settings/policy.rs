@@ -1,5 +1,8 @@
 //! The policy. It is JSON in the log, in snapshots, in the journal of autopilot's decisions and
 //! over HTTP. The configuration file uses the same names in snake case.
+//!
+//! A cluster's first policy is rejected while a member may run a version that is too old to read it. Afterwards, such
+//! versions cannot join.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! `snapshot`: backups of the whole cluster.
+//!
+//! On a terminal, `save` and `restore` show their phase after one second, with its total where that is known. An archive's
+//! `meta.json` has the keys of hashicorp/raft, plus `"Product": "autopilot"`. A truncated download is not a valid archive.
 
 mod file;
 mod inspect;

@@ -1,4 +1,8 @@
 //! `autopilot watch`: runs a watcher for an external etcd cluster.
+//!
+//! The table is live on a terminal, and printed on each change elsewhere. `--once` waits until a lagging member advances or
+//! counts as stalled. A member's response timeout is a quarter of the update interval, between 250 ms and 1 s. An empty
+//! `ETCDCTL_` variable counts as unset.
 
 mod args;
 mod backend;

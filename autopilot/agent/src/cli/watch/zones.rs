@@ -1,4 +1,7 @@
 //! The zones of etcd members, from flags and a file.
+//!
+//! In the file, pairs are separated by lines or commas. `#`, `;` and `//` begin a comment, and a name with spaces needs
+//! quotes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

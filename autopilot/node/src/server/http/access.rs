@@ -3,6 +3,11 @@
 //! A forwarding server passes on the client's token and the responder checks it again, so the forwarder need not be
 //! trusted. A server marks the requests that it makes on its own behalf as internal, and authenticates with its
 //! certificate, or else with a server token.
+//!
+//! Tokens are part of each server's configuration. Replicating them, as Consul does, would allow central changes. But the
+//! first client of an unsecured cluster could then lock out its owner, and after quorum loss no operator could be granted
+//! access to recover the cluster. The cost is that all servers need identical entries. The second check also covers a
+//! follower that has missed a revocation.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -2,6 +2,8 @@
 //!
 //! Clients keep idle connections, so at the limit those idle for longest are closed. If none is idle, a client is
 //! rejected at once instead of waiting, while servers and operators can still connect.
+//!
+//! Up to 256 slots are reserved for other servers and for `/v1/operator/`, `/v1/agent/` and `/v1/snapshot`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,10 @@
 //! Authorizes each request, and serves it on this server or on the leader.
+//!
+//! A server without a link to the leader forwards through another server. A fenced server does not wait for a leader.
+//!
+//! Reads of keys and sessions are local if they are `stale`, `consistent` or large. A `consistent` read gets a read index
+//! from the leader, and goes to the leader itself if that fails. A `stale` read is served only from a state of the
+//! cluster, however old: a restarted member has one once it has replayed what it knew to be committed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
