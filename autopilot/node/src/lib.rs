@@ -64,7 +64,17 @@
     reason = "a driver reads clocks and starts tasks"
 )]
 
-// Each folder uses only those before it: system, network, config, machine, cluster, maintenance, server, node.
+// Each module uses only those before it:
+// * `system`: files, disk space, memory, runtimes, shell commands, the checksums of scripts, and the codes of findings;
+// * `network`: how servers find and trust each other, with addresses, discovery, gossip, certificates and tokens;
+// * `config`: the settings, and the application's name and version;
+// * `machine`: the replicated state, which is the application's state machine, its codec, and the control state;
+// * `cluster`: a member's work, such as reads, proposals, forwarding, reports, joining and leaving;
+// * `maintenance`: backups, repair, and recovery from quorum loss;
+// * `server`: starts and stops the parts, serves HTTP, and connects autopilot and the operator API;
+// * `node`: what an application calls;
+// * `testing`: clusters for an application's tests;
+// * `compat`: earlier releases. Each submodule has the place in this order of the module that it is named after.
 mod cluster;
 pub mod config;
 mod machine;

@@ -5,12 +5,13 @@
 //!
 //! Each module uses only those before it:
 //! * `handle`: what a program holds;
-//! * `calls`: calls into user code;
-//! * `state`: the parts of the task;
+//! * `calls`: calls into the engine, the application and the promoter;
+//! * `state`: what the task owns, such as overrides, the ledger, probes and submitted changes;
 //! * `task`: the operations of the update loop and the reconcile loop;
 //! * `requests`: the operations of requests;
 //! * `serve`: the timers and the request queue;
-//! * `builder` and `supervise`: start and stop.
+//! * `builder`: starts autopilot;
+//! * `supervise`: starts and stops it as leadership changes.
 #![allow(
     clippy::disallowed_methods,
     reason = "the driver is where the clock is read and the one task is started"

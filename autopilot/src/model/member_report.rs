@@ -26,13 +26,14 @@ use super::Finding;
 #[serde(default)]
 #[non_exhaustive]
 pub struct MemberReport {
-    /// Why it cannot serve requests, if it cannot.
+    /// Why it cannot serve requests, if it cannot. That makes it unhealthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
-    /// How much disk space is left, as text, if that is too little to take writes.
+    /// How much disk space is left, as text, if that is too little to take writes. That makes it unhealthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub low_disk_space: Option<String>,
-    /// Its latest round trips to other members. `None` means that the member did not respond.
+    /// Its latest round trips to other members. `None` means that the member did not respond. They show broken links and
+    /// outliers, and serve as witnesses of a failure.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub round_trips: BTreeMap<ServerId, Option<Duration>>,
     /// How strictly it enforces each security feature, by a name for operators such as `TLS`. A member that is less

@@ -2,6 +2,9 @@
 //!
 //! A secret reaches a message in two ways: it is given in place of its path, or a parser quotes the input that holds
 //! it. Errors pass through [`file()`] or [`text`] when they are built, so that `Debug` is as safe as `Display`.
+//!
+//! The name of a missing file is shown if it is too short for a key or token (and names no password file), has a usual
+//! extension such as `.pem`, or begins with an existing directory and does not look random.
 
 use std::path::{Path, PathBuf};
 

@@ -3,6 +3,24 @@
 //! Leaders share no clock, so all times in a ledger are relative to its creation. The importing leader treats that
 //! moment as now. It credits each server with the healthy time that was observed before, but not with the time in
 //! between. Only the application knows the ledger's age; health history older than [`Ledger::AGE_MAX`] is rejected.
+//!
+//! The ledger is stored after each reconciliation, when a voter goes down, before a leadership transfer, and before an override
+//! or a hold is acknowledged.
+//!
+//! | the ledger that a new leader reads | result |
+//! |---|---|
+//! | none of its voters is a member, nor after a recovery any of its non-voters | rejected (`ledger-refused`) as belonging to another cluster |
+//! | is corrupt, or of another version | rejected, and autopilot pauses for the maximum duration of an override |
+//! | is older than a minute, not of an earlier term, ahead of the configuration, or has fewer than half of its voters among the members | health history is discarded; overrides, tombstones, phases, the floor and rate limit usage are kept |
+//!
+//! The pause is needed because an override in an unreadable ledger could forbid any action. Rejecting all requests instead would
+//! keep operators from reissuing their overrides. Suspending only removals would not do, because a cordon forbids promotions.
+//!
+//! A suspension does not carry over. A server keeps its healthy time only if it is healthy at the first poll.
+//!
+//! An override's remaining duration is shortened only by the time that has certainly passed. In the node, that is the time since
+//! the server applied the ledger, on its monotonic clock. A wrong wall clock therefore ends no pause, and the downtime of a whole
+//! cluster does not count. If a pause or a maintenance window has ended at a takeover, the audit log has the entry `expired`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

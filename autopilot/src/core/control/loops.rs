@@ -7,6 +7,19 @@
 //!
 //! Each loop is a list of stages that return operations. The tokio driver and the simulator only carry those out, so
 //! both run the same logic.
+//!
+//! After an election, the first state waits up to 400 ms for responses from the members that are reported as alive. Only then
+//! does it consider a server unhealthy or the leader partitioned. The application is notified of each state after its step.
+//!
+//! A membership change carries the index of a committed configuration, and an engine with compare-and-set rejects it on any
+//! other. A step whose observation is older than one update interval is dropped (`outdated`) or decided again. If autopilot
+//! itself stalls for three update intervals, it restarts its observation of every server, because unobserved time must never
+//! count. Waiting for its own slow change is not a stall.
+//!
+//! The probe comes after the round. As an input, it would be up to an update interval old, and every round would have to write.
+//! So the round chooses a step from health alone, and the reconcile loop probes and checks alarms just before it acts. A server
+//! that fails the probe falls behind, the next round finds it stalled, and the promoter chooses another. A replay therefore
+//! shows the chosen step, and the events show whether it was performed.
 
 use raft_types::Time;
 

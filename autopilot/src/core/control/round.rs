@@ -1,4 +1,6 @@
 //! One round: update the state, reconcile it with what is wanted, and explain the result.
+//!
+//! `cargo bench -p autopilot` times a round with up to 10,000 servers.
 
 use raft_types::Time;
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,10 @@
 //! Health alone is not enough, because the server is also healthy between the approval and its stop. A restart shows in
 //! its incarnation. If it did not respond when it was approved, it may have restarted just before, and its stop may still
 //! be to come. Its hold then lasts until it expires.
+//!
+//! If the application reports no incarnations, a loss of contact shows the restart. A hold also ends when its server is
+//! uncordoned, undrained, moved, or added again after it was gone. While it lasts, the server counts as cordoned, and no cleanup
+//! removes it (`leaving`) unless it has left.
 
 use std::collections::BTreeMap;
 

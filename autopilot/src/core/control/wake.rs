@@ -2,6 +2,21 @@
 //!
 //! A step runs when its last obstacle expires, and the next one when that has committed. This module only decides when to
 //! look; each update applies every rule as usual.
+//!
+//! An extra update runs at the end of each wait, such as a stabilization time or a grace period. Two things have no timer, and
+//! are polled: a new server's first healthy check, and the application's report of a death.
+//!
+//! No step runs early while a voter:
+//!
+//! * is suspect;
+//! * has been silent for less than 2 s, or one update interval if that is longer; or
+//! * responds, but has been unhealthy for less than 10 s.
+//!
+//! While a voter whose stop was approved has been unhealthy for less than 15 s, autopilot only replaces or demotes other voters
+//! that are down, so that a restart moves no vote.
+//!
+//! A step that the gate or an alarm has stopped is retried at the reconcile interval. If `fast_repair` or `removal.swap` is
+//! off, every step waits for that interval, or for the update after the previous step.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Plans the addition of a server. Members that have the same address under another id are removed first.
+//!
+//! That eviction needs a healthy quorum without the member, even when an operator adds the server. While the member responds to
+//! the leader, `min_quorum` applies too, and an automatic join (`admit`) is refused (`still-answers`).
 
 use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 

@@ -3,6 +3,18 @@
 //! Suppose that two of five voters have stopped, and a third wants to. The two that would remain are no quorum of five, so
 //! its vote is needed. They would be a quorum of three, so the two stopped voters are demoted, one at a time. With a
 //! standby, that is promoted first, and one demotion is enough: three of five then work.
+//!
+//! A voter departs by `leave`, `remove_server` or `prepare_stop`, or is evicted by a new server at its address. The promoter is
+//! first asked which standbys it wants in the cluster without that voter, as if all healthy ones were stable.
+//!
+//! | case | steps |
+//! |---|---|
+//! | all possible steps together would not yield a quorum | none |
+//! | the quorum needs the vote | those standbys are promoted; then voters that have stopped are demoted (`makes-room`), down to three. For a stop, one suspect of an even number of voters counts as stopped |
+//! | a removal would leave fewer than three voters, or that of a healthy voter an even number | those standbys are promoted |
+//!
+//! Each step passes the gate, even if the departure is forced, and a standby that fails there is passed over. `remove_server` is
+//! refused if the quorum needs the vote, and makes no room if it is forced or reconciliation is disabled.
 
 use raft_types::ServerId;
 

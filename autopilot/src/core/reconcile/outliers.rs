@@ -2,6 +2,17 @@
 //!
 //! These rules apply under every promoter. A step for an outlier is optional, so it must not lower what the cluster
 //! survives, and must gain something noticeable.
+//!
+//! A server's *commit time* is its sync time plus its round trip to a quorum. The *typical* one is what a quorum could reach with
+//! the fastest disks among the members and the voters' round trips. A server is an outlier if its commit time exceeds four times
+//! the typical one plus 50 ms, or if it cannot reach a member that others reach. After 25 s of that:
+//!
+//! | outlier | step | required gain |
+//! |---|---|---|
+//! | a follower | a swap for a standby | half the commit time and 50 ms less, or a higher failure tolerance |
+//! | the leader | a leadership transfer | half the time per write and 50 ms less, at once or after its own swap, or more members reached |
+//!
+//! The promoter must accept the result, so that no move is reversed.
 
 use std::time::Duration;
 

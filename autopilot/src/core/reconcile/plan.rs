@@ -1,4 +1,7 @@
 //! Chooses at most one of the candidate steps, and records why each of the others is deferred or refused.
+//!
+//! A step that has failed waits two reconcile intervals, plus one for each other step that is waiting, so that it cannot starve
+//! the rest. While a voter is unhealthy, a failed replacement is retried as soon as no other step is due.
 
 use raft_types::ServerId;
 

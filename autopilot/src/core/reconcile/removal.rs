@@ -1,5 +1,12 @@
 //! Decides which dead members can be removed, and why the others stay. If so configured, witnesses must confirm a
 //! failure first.
+//!
+//! The grace period starts at the last round in which the application did not report the server as dead, and the server must not
+//! have responded to the leader for as long. A server that left gracefully may be removed as soon as it stops replicating, or at
+//! once under the `hashicorp` rules.
+//!
+//! Witnesses must outnumber the members that reach the server. The round trips in the members' reports count, unless the
+//! application implements `witnesses`. Gossip would be only one witness, since all servers share its view.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

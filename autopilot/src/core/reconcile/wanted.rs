@@ -1,15 +1,30 @@
 //! Derives the voters that the promoter wants from its proposal: the current ones, plus its promotions, minus its
 //! demotions.
 //!
-//! That set can be small for two reasons: the promoter wants few voters, or too few servers are healthy and eligible.
-//! To tell them apart, the promoter is also asked what it would propose if every voter were both. The size of that
-//! set is the number of voters that it *asks for*. Four rules then limit demotions, as "The wanted voters" in
-//! `docs/design/autopilot.md` describes with examples:
+//! That set can be small for two reasons: the promoter wants few voters, or too few servers are healthy and eligible. In the
+//! second case, following it would weaken the cluster: a mistyped tag could demote almost every voter. To tell them apart, the
+//! promoter is also asked what it would propose if every voter were both. The size of that set is the number of voters that it
+//! *asks for*. Four rules then limit demotions.
 //!
-//! 1. Unhealthy voters go first when the cluster shrinks: `surplus_unhealthy_voters`.
-//! 2. Ineligible voters stay while the failure tolerance needs them: `keep_for_tolerance`.
-//! 3. A proposal that leaves no eligible voter demotes no server: `keep_if_none_is_eligible`.
-//! 4. A failure causes no demotion below three healthy voters: `failure_to_repair`.
+//! 1. **Unhealthy voters go first when the cluster shrinks** (`surplus_unhealthy_voters`). Suppose that one of five voters is
+//!    dead, and the promoter asks for three. Autopilot demotes the dead voter, and then a healthy one.
+//! 2. **Ineligible voters stay while the failure tolerance needs them** (`keep_for_tolerance`). Suppose that the promoter asks for
+//!    three voters with a certain tag, and only one of five has it. Autopilot demotes two of the untagged voters, and keeps the
+//!    other two (`too-few-eligible`) until tagged servers can replace them. If the promoter asks for more voters than there are,
+//!    autopilot preserves the tolerance of the current number.
+//! 3. **A proposal that leaves no eligible voter demotes no server** (`keep_if_none_is_eligible`). This happens with a rule on a
+//!    tag that no server has yet. The `hashicorp` rules do follow a proposal that demotes every voter although all are eligible.
+//! 4. **A failure causes no demotion below three healthy voters** (`failure_to_repair`). Suppose that a promoter keeps the number
+//!    of voters odd, and one of three servers stops. It now proposes a single voter. Autopilot refuses (`awaits-repair`) while any
+//!    potential voter is unhealthy, not yet stable, or removed and not replaced.
+//!
+//! The last rule does not apply to drains, to servers that may never vote, under the `hashicorp` rules, or if
+//! `Promoter::requirements` names fewer than three voters. If all servers are healthy, a promoter may choose one or two voters, and
+//! the finding `low-tolerance` or `few-voters` then says so.
+//!
+//! A promoter under which every server votes asks for all of them, so its ineligible voters keep their votes until there are
+//! replacements or they are drained. A voter that becomes a read replica is demoted regardless, because the promoter does not ask
+//! for it. The rules count servers, not failure domains: a replacement may come from another zone.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,13 @@
 //! Removals, leaves and stops.
+//!
+//! A requested removal is acknowledged once its tombstone is stored, unless it is forced. The tombstone goes first, so that no
+//! failover can lose it, and a new leader that still finds the member drops it. If the store fails, a leader is not removed
+//! (`not-stored`). For any other server it is repeated after the removal, and a second failure is `NotStored`. If the cluster may be
+//! unable to commit before the removal, only that second attempt is made.
+//!
+//! To leave, a leader must transfer leadership and ask its successor. The last server remains the only member, so that it can
+//! restart. While the replicas differ, the last running member with each state is neither removed nor evicted without force
+//! (`last-with-state`). It can still stop, and lose its vote.
 
 use raft_types::ServerId;
 

@@ -4,6 +4,34 @@
 //!
 //! The application's liveness reports may be wrong, so the gate relies on a [`Probe`]. If the engine cannot write a no-op,
 //! the checks for a live server trust those reports instead.
+//!
+//! | requirement | refusal |
+//! |---|---|
+//! | if a vote or leadership moves, a quorum of the resulting voters persists a probe | `unproven`; `quorum-after` for a requested removal |
+//! | a server that is removed as failed, left or unknown does not persist the probe | `still-answers` |
+//! | held servers are not needed for that quorum, if a running voter loses its vote | `stop-hold` |
+//! | a server that gains a vote or leadership has no override or hold against that | `cordoned`, `drained`, `maintenance`, `leaving` |
+//! | the target of a leadership transfer can serve | `not-ready`, `low-disk-space`, `unreachable` |
+//! | a member that gets a new address does not respond at the old one, so a clone cannot take its place | `still-answers` |
+//!
+//! To check that nothing bypasses the gate, read:
+//!
+//! | file | shows |
+//! |---|---|
+//! | `driver/calls/changes.rs` | autopilot's only calls that change the engine; each takes a permit |
+//! | `control/loops.rs` | an automatic step: a recent plan, a probe, the permit |
+//! | `requests/handler.rs` | the one function through which every request gets its permits |
+//! | `checklist.rs` | the other checks, and each exemption from them |
+//! | `guarantee.rs` | what debug builds assert of each permit |
+//!
+//! Two permits are issued without the requirements:
+//!
+//! * A caller forces the change. The node does so for a member's new address if Raft already connects to that.
+//! * Autopilot ends a joint configuration that was committed and then abandoned. That already needs a quorum of the new voters.
+//!
+//! Three changes do not go through autopilot, and none of them moves a vote. The node records that members have exchanged
+//! addresses, and lets any voter take over if a leader that is stopping finds no successor. The openraft adapter ends a joint
+//! configuration that an earlier leader has left.
 
 use std::borrow::Cow;
 

@@ -4,6 +4,10 @@
 //!
 //! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Steps that
 //! replace an unhealthy or lost voter or an unhealthy leader are exempt from all three.
+//!
+//! Demoting an unhealthy voter outside a swap counts as its removal. For the cool-down, voters that have failed together count
+//! as one. Exempt steps still count: with the budget spent, a dead voter is replaced and removed, but a dead non-voter waits until
+//! another server has joined in its place. The budget also exempts the only unhealthy one of an even number of stable voters.
 
 use std::time::Duration;
 

@@ -5,6 +5,16 @@
 //!
 //! A failed probe is reported as [`Reason::Unproven`], with the servers that did not persist the entry. Voters with a
 //! stop hold do not count towards a quorum.
+//!
+//! Autopilot probes, for at most the stall timeout:
+//!
+//! * before a vote or leadership moves, before `safe_to_stop` approves a voter, and whenever the gate must find out whether a
+//!   server still responds;
+//! * once per reconcile interval, clamped to 5 to 10 s, unless reconciliation or stall detection is disabled, or the engine
+//!   objects (`Cluster::noop_is_disruptive`).
+//!
+//! Only an entry that was appended after the probe began counts. If the engine cannot tell where its log ends, the step waits,
+//! or the request fails. On an engine without `Cluster::write_noop`, servers only have to hold the leader's whole log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

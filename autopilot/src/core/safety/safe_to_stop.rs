@@ -1,4 +1,8 @@
 //! The safe-to-stop check, for an operator before a restart or an autoscaler before it terminates a machine.
+//!
+//! The server must not be the leader, and there must be no alarm or change in progress. For a voter, any drain must be complete,
+//! and a quorum of the others must be healthy, not suspect, and persist a probe. The refusal is `slow-disk` if the stop would
+//! make commits depend on a slow server.
 
 use raft_types::{ServerId, Time};
 

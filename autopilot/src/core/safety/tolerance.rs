@@ -4,6 +4,9 @@
 //! After a failure, Raft is sure to elect a leader only among voters that all reach each other. One that reaches
 //! the rest may lack the latest entry, while those that have it lack a quorum. So of two voters with a broken link
 //! between them, only one counts.
+//!
+//! A link is *broken* if one member has reported failed attempts to reach another, running one for the stall timeout. A step is
+//! refused (`broken-link`) if a new vote would lower the tolerance, or no connected quorum would remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 

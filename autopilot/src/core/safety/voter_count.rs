@@ -1,5 +1,13 @@
 //! How many servers should vote. That follows from the promoter, `min_quorum` and the floor of three, and never from the
 //! advice about machines.
+//!
+//! The *floor* is the number of voters that the automatic removal of dead servers must leave. In the mode `stable-size`, it is the
+//! largest number of voters that were stable together. It falls when an operator, a promoter or a leaving server deliberately
+//! reduces the voters. A new leader without a ledger assumes an odd number: five, if it finds five or six voters.
+//!
+//! If the promoter requires a number of voters, the floor is at most that, or `min_quorum` or three if those are more. If it
+//! requires none, an even floor is rounded down: four voters with a dead one tolerate no failure, whereas the three others alone
+//! tolerate one. There is no rounding with `removal.only_when_replaced`, or on an engine without demotions.
 
 use super::limits::VOTERS_KEPT;
 use crate::core::input::inputs::Inputs;

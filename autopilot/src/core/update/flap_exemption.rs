@@ -1,5 +1,15 @@
 //! Exempts a flapping standby from flap damping if its vote is needed. Damping delays the promotion of a server that
 //! fails often, but such a server is still better than a dead voter.
+//!
+//! The vote is needed if no steady standby can be promoted instead, and:
+//!
+//! * a voter is unhealthy;
+//! * the number of voters is even;
+//! * promotions can restore a lost failure tolerance; or
+//! * the standby's failure domain has two votes fewer than another.
+//!
+//! The standby still waits for the stabilization time. If the voters are all healthy, and an odd number of at least three, that
+//! time doubles with each recent failure beyond the limit. The departure of a voter (`reconcile::departure`) ignores flapping.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,6 +2,20 @@
 //!
 //! A status that the application reports takes effect immediately. A failed measurement first makes the server suspect,
 //! and unhealthy only once enough recent samples agree. Recovery uses stricter limits.
+//!
+//! The checks for a leader, the application's status, missing measurements, stalls and broken links apply immediately. The
+//! others are sampled, and polls in quick succession are one sample. By default, a server recovers once fewer than two of three
+//! samples have failed (`recent-misses` until then), with at most 150 ms since contact and 187 entries of lag.
+//!
+//! `last_contact_threshold` grows by each server's round trip, up to 400 ms, and `max_trailing_logs` by the entries in flight to
+//! it. Under the `hashicorp` rules both apply exactly. A standby's broken links count when it is to be promoted, and those of a
+//! read replica are only a finding.
+//!
+//! Every change of health resets `stable_since`. A new leader has no older observations, so a voter that it finds healthy within
+//! its first `server_stabilization_time` is stable immediately. A non-voter is so only if an earlier leader's ledger confirms it.
+//!
+//! A non-voter that was never healthy is *joining* while it receives entries or a snapshot, and for `health.joining` afterwards.
+//! It is then removed only if it leaves or on request.
 
 use std::time::Duration;
 

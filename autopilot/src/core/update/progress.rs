@@ -3,6 +3,9 @@
 //! A server with a hung disk still responds to heartbeats, and under light load it trails by only a few entries.
 //! [`ServerHistory::progress_at`] is the timer: it starts when a poll finds the server behind, restarts when
 //! its durable index moves, and stops when it has caught up.
+//!
+//! The *stall timeout* is 3.5 s, or `last_contact_threshold` if that is longer, up to a minute. It also applies to the leader's
+//! own disk. Receiving a snapshot counts as progress.
 
 use std::time::Duration;
 

@@ -6,6 +6,8 @@
 //!
 //! Flap counts survive removal, and a flapping server waits like any other. If flap damping is disabled, so is fast
 //! promotion.
+//!
+//! The promoter must still request the promotion. An automatic demotion or removal for silence does not lower `stable_size`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! To a leader that was paused or partitioned, every other server looks unresponsive. It therefore waits for fresh
 //! observations.
+//!
+//! A suspension lasts for `health.suspension`, and also stops swaps and the steps of a cleanup or an applied plan. It begins when
+//! rounds were unusually far apart, less than a quorum was in contact, or most members became unreachable at once. The default
+//! clock keeps running during system sleep; `Builder::clock` replaces it.
 
 use raft_types::Time;
 

@@ -2,6 +2,10 @@
 //!
 //! Every file argument and setting goes through here, so that the same rules hold for all: a dash is standard input, the
 //! size is limited, and a file in another format is named as such. Errors never quote the contents. All calls block.
+//!
+//! A certificate and its key may share one stream. A reload reads a named pipe again if a writer is waiting, and keeps its
+//! earlier contents if none is. Without permission to write to the pipe, it waits for a writer. A value for `kv put` is
+//! never converted, and a token or password in base64 cannot be recognized.
 
 pub mod format;
 pub mod pem;

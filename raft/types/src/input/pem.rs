@@ -1,5 +1,8 @@
 //! Prepares PEM files for a parser. Parsers skip whatever they do not recognize, such as an indented certificate or one
 //! that was appended to an unterminated line. Here each part is either passed on in its standard form or reported.
+//!
+//! A file is refused if it has a truncated section or a part that is not PEM. A section without effect gets a warning: a
+//! revocation list, a second key, or an additional certificate in another format. A section behind `#` is a comment.
 
 use std::collections::BTreeSet;
 use std::fmt;

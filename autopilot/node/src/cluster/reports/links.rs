@@ -1,5 +1,16 @@
 //! Measures this server's round trips to the other members, for its report. From its own measurements alone, the leader
 //! cannot tell whether its link is slow or all servers are far apart, nor whether two followers reach each other.
+//!
+//! Once per second, it calls each member's Raft and HTTP ports. To reveal a wrong MTU, some of the HTTP requests are padded:
+//!
+//! | link | padding |
+//! |---|---|
+//! | between two voters | every 10 s, with 1,600 and 9,300 bytes in turn |
+//! | to or from a non-voter | every 10 s, with 9,300 bytes |
+//! | for 30 s after it is new, has failed, or a server on it is promoted | also each request in between, with 1,600 bytes |
+//! | while it fails, and for 10 s before a server on it is due for promotion | each request, with 9,300 bytes |
+//!
+//! The replacement of a failed voter does not wait for a test, so it can choose a standby whose MTU broke in the last 20 s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,10 @@
 //! Derives which machines to start and to terminate.
+//!
+//! A machine is wanted for each slot that is vacant or whose server is missing. Each server without a slot that runs, joins or
+//! is expected back cancels one such request. A joining server counts for five minutes, and beyond that while it makes progress.
+//!
+//! Only a non-voter without a slot is listed for termination. Under a promoter that makes every server a voter, a surplus server
+//! therefore stays, and the next failure needs no new machine.
 
 use std::time::Duration;
 

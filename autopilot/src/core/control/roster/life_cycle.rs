@@ -11,6 +11,31 @@
 //!
 //! Silence proves nothing, so every transition that it causes can be undone. A server that leaves or is removed on
 //! request is gone from any phase: the roster forgets it, and its tombstone keeps it out.
+//!
+//! | phase | the server | counts as missing |
+//! |---|---|---|
+//! | joining | is new, and has not been healthy yet | no |
+//! | serving | is healthy, or was in the last five minutes | no |
+//! | held | is under a stop hold or in a maintenance window | no |
+//! | failing | is not reported as dead, but has been unhealthy for five minutes | unless `missing_after` is longer |
+//! | silent | does not respond, and is reported as dead | after `missing_after` |
+//! | removed | was removed for silence, automatically or by a requested cleanup, or dropped by a recovery | likewise |
+//! | leaving | is reported as having left, but is still a member | under a stated size |
+//!
+//! The roster remembers up to 128 removed servers, each until it is no longer missing and 72 hours have passed. At each update
+//! the leader calls 16 of them (`Cluster::identify`). One that responds with its own id and this cluster's is readmitted as a
+//! non-voter (`responds-again`), with its overrides and flap count. That waits while autopilot is paused or a member has its
+//! address. The node admits them through gossip instead, even during a pause.
+//!
+//! The finding `not-readmitted` names:
+//!
+//! * a server that the application (`may_readmit`) has kept out for 20 s;
+//! * on etcd and openraft, which cannot call a removed server, each one that runs or has not been replaced;
+//! * a server that is reported as alive after it was removed as `Left`;
+//! * a new server that starts only after its removal, and must join again.
+//!
+//! The last 256 removed servers have a tombstone, and an override for a removed server ends when that is evicted. A tombstone
+//! is no permanent ban, because restarting is how every server rejoins, including one that left voluntarily.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,17 @@
 //! Decides which servers make up the wanted size. Those that never vote have slots of their own, whose number is never stated.
+//!
+//! Each unit of the size is a *slot*, which one server holds. The size is stated in `CapacityConfig`, or else follows joins and
+//! requested removals. It is never below `min_quorum` or `Promoter::requirements`, and never changes how many servers vote.
+//!
+//! A healthy server without a slot is placed by the first row that applies:
+//!
+//! | case | result |
+//! |---|---|
+//! | a slot's server is missing; without a stated size, it must have been down when the new server joined | it takes that slot, preferring one with its own tags |
+//! | a slot is vacant | it takes that |
+//! | the size is stated, and it was asked for or has held a slot | the least needed server gives up its slot: one that the failure domains can spare, and preferably a non-voter |
+//! | the size is not stated, it is new, and all servers that were down at its join have returned | it adds a slot |
+//! | otherwise | it waits |
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

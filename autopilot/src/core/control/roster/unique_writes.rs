@@ -1,4 +1,10 @@
 //! Remembers which servers may hold writes that the cluster lacks. Their silence does not change that.
+//!
+//! The ledger marks each server that a `MemberReport::unique_writes` names. A leader whose cluster id shows a recovery since the
+//! ledger was written also marks the servers that are no longer members. A marked server is not listed for termination.
+//!
+//! The mark ends when the server is a stable member and denies it, or is removed for good while it is down or no member. After a
+//! recovery, a server that gives no such report only has to be stable.
 
 use raft_types::Configuration;
 

@@ -1,9 +1,33 @@
 //! The one rule for a voter that does not work: it loses its vote as soon as that helps.
 //!
 //! The grace period protects a server's membership, not its vote. A vote can be given back, so it need not wait. The
-//! server stays a non-voter until it returns, or until `removal` removes it.
+//! server stays a non-voter until it returns, or until `removal` removes it. The next leader knows that it has voted only from
+//! the ledger.
 //!
-//! This file has the rule. `context` defines its terms, and `two_steps` replaces a voter where there can be no swap.
+//! * A follower is *down* if it is unhealthy and does not respond to the leader.
+//! * It is *hung* if the application reports it alive, but for 10 s it has been stalled, silent or unable to serve. One that
+//!   replicates but cannot serve still counts for the quorum of the change.
+//!
+//! **With a replacement**, the voter is swapped for the next server that would be promoted (`replaces`). For a hung voter, the
+//! promoter is also asked which standby it would take. `two_steps` replaces a voter where there can be no swap, as in Raft while a
+//! member has never responded to this leader.
+//!
+//! **Without one**, voters are demoted if together that raises the failure tolerance. That shrinks the set of servers that can
+//! form a quorum, as a removal does. So a voter that is down must be reported as dead, and the limits must allow its later
+//! removal. For a hung one, only `min_quorum` and the rate limits apply.
+//!
+//! | the voter keeps its vote | until |
+//! |---|---|
+//! | in its maintenance window, or during a pause or a suspension | that ends |
+//! | if `Promoter::keep_voter` vetoes the change | it is due for removal |
+//! | if witnesses are required, and it is reported as dead | they confirm that |
+//! | if its stop was approved | it has been unhealthy for 15 s; without a replacement, until its grace period is over |
+//!
+//! While it keeps its vote, a promotion that would raise the quorum but not the failure tolerance waits (`raises-quorum`). With
+//! three voters and one of them dead, a fourth would make writes depend on the new server too.
+//!
+//! With `removal.swap` off, only hung and held voters are demoted. On an engine without demotions, such as etcd, autopilot
+//! promotes the replacement, and removes the dead voter when that is due.
 
 mod context;
 mod two_steps;

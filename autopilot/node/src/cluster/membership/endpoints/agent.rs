@@ -95,6 +95,8 @@ pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result
 }
 
 /// `PUT /v1/agent/leave`: leaves the cluster, then responds. The program that embeds the node then stops it.
+///
+/// In a 409, `Reasons` lists the obstacle, and then some servers that could help.
 pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let force = call.params.flag("force");
     let cluster = Arc::clone(&membership.cluster);
@@ -124,7 +126,11 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
     }
 }
 
-/// Marks a failed member, by name or id, as left. `prune` also deletes it from gossip.
+/// Marks a failed member, by name or id, as left. `prune` also deletes it from gossip: all servers forget it once it is out
+/// of the Raft configuration, even if it had already left.
+///
+/// If autopilot has already removed it, it stays out until it restarts, and a cluster size that is not stated falls. A server
+/// that gossip has forgotten needs a leader, which removes it like `remove-peer`.
 pub(super) async fn force_leave(
     context: Arc<(Arc<Membership>, Arc<Operator>)>,
     call: Arc<Call>,
