@@ -235,7 +235,7 @@ pub use raft_types::{input, redact};
 /// * A server is missing until another has joined, so subtract the machines that are still booting.
 /// * The tags of a missing machine are that of the promoter's `failure_domain`, and those that it names in
 ///   `requirements`.
-/// * A machine is listed as terminable for 15 minutes.
+/// * Terminate a machine within 15 minutes of seeing it listed. After that, the cluster may rely on its server again.
 /// * A leader cannot see that a server is fenced or that its log conflicts (`Metrics::fence` and `Metrics::conflict` on
 ///   that server). Send that in `MemberReport::unique_writes`, so that its machine is kept. Only a stored ledger
 ///   carries that across a failover or a recovery.

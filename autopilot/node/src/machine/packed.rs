@@ -9,7 +9,7 @@
 //! Each byte string is preceded by its length, a little-endian `u32`.
 //!
 //! Client sessions and the check that a command decodes to itself cost throughput, and packing concurrent commands wins most
-//! of it back (see "Proposals through a node" in `tests/bench/README.md`). Refusals stay independent, as retries do.
+//! of it back (`cargo bench -p autopilot-node --bench propose` measures it). Refusals stay independent, as retries do.
 //! Applications use a command's index as an id, so they get a [`CommandIndex`](crate::CommandIndex), which includes the
 //! position in the entry.
 

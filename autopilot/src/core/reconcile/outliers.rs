@@ -12,7 +12,10 @@
 //! | a follower | a swap for a standby | half the commit time and 50 ms less, or a higher failure tolerance |
 //! | the leader | a leadership transfer | half the time per write and 50 ms less, at once or after its own swap, or more members reached |
 //!
-//! The promoter must accept the result, so that no move is reversed.
+//! The promoter must accept the result, so that no move is reversed, and `Promoter::keep_voter` can veto a swap.
+//!
+//! A slow disk on the leader alone causes no transfer if the followers commit without it. A slow or broken link of the
+//! leader shows only if the other voters report their round trips.
 
 use std::time::Duration;
 

@@ -5,6 +5,8 @@
 //! number and are matched to requests by order. Each of the first two is a lane, with its own queue and task.
 //! A server that calls another, as a follower does to forward a proposal, opens one more.
 //!
+//! Plain TCP does not authenticate the sender id in a request. `TlsLayer::with_server_ids` does.
+//!
 //! This module has the options, the public handle and the state shared by all tasks. `lane` sends requests,
 //! `snapshot` sends snapshots, `calls` sends calls, `identify` probes non-members, and `server` handles inbound
 //! connections.

@@ -1,7 +1,8 @@
 //! Measures this server's round trips to the other members, for its report. From its own measurements alone, the leader
 //! cannot tell whether its link is slow or all servers are far apart, nor whether two followers reach each other.
 //!
-//! Once per second, it calls each member's Raft and HTTP ports. To reveal a wrong MTU, some of the HTTP requests are padded:
+//! Once per second, it calls the Raft and HTTP ports of up to 12 live members, voters first. To reveal a wrong MTU, some of
+//! the HTTP requests are padded:
 //!
 //! | link | padding |
 //! |---|---|

@@ -499,9 +499,9 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(300);
 /// Detects a failed peer within two to four seconds and heals a partition within five.
 ///
 /// A suspected member has 1.1 s to respond, or 1.2 probe periods, whatever the size of the cluster. The presets of `foca`
-/// allow four to six periods. Those would add about 3 s to the detection of each failure, and 45 busy servers did not need
-/// them (see "False suspicions" in `tests/bench/README.md`). A false verdict also costs little, because autopilot counts a
-/// server that still persists entries as alive.
+/// allow four to six periods. Those would add about 3 s to the detection of each failure, and a lack of CPU time does not call
+/// for them: 45 agents on two cores, under 256 writing clients, reported no false failure. A false verdict also costs little,
+/// because autopilot counts a server that still persists entries as alive.
 fn config() -> Config {
     let periodic = |millis, members| {
         Some(PeriodicParams {

@@ -1,5 +1,7 @@
 //! Tracks a server's security posture, the level at which each security feature is enabled, for comparison across
 //! reloads, restarts and servers.
+//!
+//! The levels of the previous run are in `security.json` in the data directory. A start with lower ones logs a warning.
 
 use std::collections::BTreeMap;
 use std::path::Path;
