@@ -22,6 +22,17 @@ def request(address: str, method: str, path: str, body: str | None = None, timeo
         connection.close()
 
 
+def is_ready(address: str) -> bool:
+    connection = HTTPConnection(address, timeout=3)
+    try:
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status == 200
+    except (OSError, HTTPException):
+        return False
+    finally:
+        connection.close()
+
+
 class Agents:
     """The first `voters` servers bootstrap the cluster. Later servers join it."""
 
@@ -60,7 +71,9 @@ class Agents:
 
     def has_key(self, server: int, key: str) -> bool:
         """Whether the key is in the server's own state."""
-        return request(self.addresses[server], "GET", f"/v1/kv/{key}?stale") is not None
+        address = self.addresses[server]
+        # A server that has no state yet passes even a stale read to the leader.
+        return is_ready(address) and request(address, "GET", f"/v1/kv/{key}?stale") is not None
 
     def state(self) -> dict[str, Any]:
         """Returns the autopilot state, or an empty dictionary if it is unavailable."""

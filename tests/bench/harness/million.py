@@ -47,12 +47,12 @@ def fill(cluster: Agents, keys: int) -> int:
 
 
 def restart_follower(cluster: Agents, keys: int) -> float:
-    """Kills a follower and returns the seconds from its restart until it serves the last key."""
+    """Kills a follower and returns the seconds from its restart until it is ready and has the last key."""
     follower = (cluster.leader() + 1) % 3
     cluster.servers.kill(follower)
     started = time.monotonic()
     cluster.start(follower)
-    read = partial(request, cluster.addresses[follower], "GET", f"/v1/kv/{key(keys - 1)}?stale")
+    read = partial(cluster.has_key, follower, key(keys - 1))
     cluster.servers.wait_for("the restarted follower", read, timeout=120, interval=0.01)
     return time.monotonic() - started
 

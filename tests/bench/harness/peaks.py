@@ -109,7 +109,7 @@ class Run:
     def wait_for_all(self, key: str) -> None:
         addresses, path = self.agents.addresses, f"/v1/kv/{key}"
         self.servers.wait_for("a write", lambda: request(addresses[self.leader], "PUT", path, "x"), 600)
-        self.servers.wait_for(key, lambda: all(request(it, "GET", f"{path}?stale") for it in addresses), 600)
+        self.servers.wait_for(key, lambda: all(self.agents.has_key(it, key) for it in range(len(addresses))), 600)
 
 
 def rows(program: Path, megabytes: int, seconds: float) -> list[list[str]]:
