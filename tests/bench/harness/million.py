@@ -80,5 +80,5 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
         f"{method(rounds, seconds)}. The longest sync is the disk's, in as many rounds without clients. "
         "Errors are during the initial load / during the measurement."
     )
-    header = ["keys", "writes/s", "p99", "max latency", "longest sync", "memory per server", "killed follower serves keys after"]
+    header = ["keys", "writes/s", "p99", "max latency", "longest sync", "memory per server", "killed follower is ready after"]
     return section("A million keys", caption, [*header, "errors"], rows)
