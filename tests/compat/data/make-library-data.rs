@@ -1,5 +1,6 @@
 //! Writes the data of a program on `raft` and `autopilot` into a directory: a durable state machine that holds the
-//! ledger and tags, the history of its log, recorded rounds and reasons. A second ledger has every mark of the roster.
+//! ledger and tags, the history of its log, recorded rounds and reasons. Further ledgers have the marks of the roster,
+//! listed machines, demoted voters, and the size of an upgrade.
 //!
 //! Copy it to `tests/compat/examples` in a checkout of the release, run it with the directory, and archive that.
 
@@ -8,20 +9,22 @@ mod server;
 #[path = "../../../raft/examples/durable/store.rs"]
 mod store;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::capacity::CapacityConfig;
 use autopilot::health::MemberReport;
 use autopilot::ledger::LedgerStateMachine;
 use autopilot::promoter::{PromoterMemory, Requirements};
 use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
     ApplicationIntegration, Autopilot, Capabilities, Changes, Cluster, ClusterError, ClusterView, Config,
-    Ledger, LogIndex, NodeStatus, Promoter, PromoterInput, RaftApplication, Reason, Server, ServerAddress,
-    ServerId, Term,
+    KnownServer, Ledger, LogIndex, NodeStatus, Promoter, PromoterInput, RaftApplication, Reason, Server,
+    ServerAddress, ServerId, StablePromoter, Term,
 };
+use promoter_plugins::{Policies, Upgrade};
 use serde_json::json;
 
 struct PreferN2;
@@ -131,7 +134,8 @@ impl Cluster for OnlyPromotes {
     }
 }
 
-/// Returns a ledger in which n3 is dead, has a successor, and is reported to hold unique writes.
+/// Returns a ledger in which n3 is dead, has a successor, and is reported to hold unique writes. Another server has
+/// its address.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn mark() -> Result<Ledger, server::Error> {
     let ids = ["n1", "n2", "n3", "n4"];
@@ -150,8 +154,71 @@ async fn mark() -> Result<Ledger, server::Error> {
     let builder = Autopilot::builder(OnlyPromotes(cluster), application.clone()).promoter(ThreeVoters);
     let autopilot = builder.clock(runtime_clock()).start(Term(1)).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
+    application.know(KnownServer::alive("n5", "n3.test:8300"));
+    tokio::time::sleep(Duration::from_secs(60)).await;
     autopilot.stop().await;
     Ok(application.ledger().ok_or("no ledger")?)
+}
+
+/// Returns the ledger of a leader that has run for a minute before `change`, and for 20 s after it. Its members are n1, n2
+/// and so on, with the voters first.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn ledger_after(
+    (voters, standbys): (usize, usize),
+    promoter: impl Promoter,
+    change: impl FnOnce(&FakeCluster, &FakeApplication),
+) -> Result<Vec<u8>, server::Error> {
+    let application = FakeApplication::default();
+    let members = (1..=voters + standbys).map(|number| {
+        let known = known(number, "1");
+        application.know(known.clone());
+        let member = if number <= voters { Server::voter } else { Server::nonvoter };
+        member(known.id, known.address)
+    });
+    let cluster = FakeCluster::new(members.collect());
+    let builder = Autopilot::builder(cluster.clone(), application.clone()).promoter(promoter);
+    let autopilot = builder.clock(runtime_clock()).start(Term(1)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    change(&cluster, &application);
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    autopilot.stop().await;
+    Ok(application.ledger().ok_or("no ledger")?.encode())
+}
+
+fn known(number: usize, version: &str) -> KnownServer {
+    let server = KnownServer::alive(format!("n{number}"), format!("n{number}.test:8300"));
+    KnownServer { version: version.into(), ..server }
+}
+
+struct KeepsVoters;
+
+impl Promoter for KeepsVoters {
+    fn name(&self) -> &str {
+        "keeps-voters"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        input.changes_to(input.reliable_voters(), "it votes")
+    }
+}
+
+fn write_ledgers(dir: &Path) -> Result<(), server::Error> {
+    let listed = ledger_after((3, 2), KeepsVoters, |_, application| {
+        application.set_capacity(CapacityConfig::default().with_wanted_servers(3));
+    })?;
+    let demoted = ledger_after((5, 0), StablePromoter, |cluster, application| {
+        application.set_config(Some(Config { min_quorum: 3, ..Config::default() }));
+        for id in ["n4", "n5"] {
+            cluster.silent(id, Duration::from_secs(60));
+            application.status(id, NodeStatus::Failed);
+        }
+    })?;
+    let policies = Policies::from(Upgrade::default());
+    let upgrade = ledger_after((6, 0), policies, |_, application| application.know(known(6, "2")))?;
+    for (name, ledger) in [("listed", listed), ("demoted", demoted), ("upgrade", upgrade)] {
+        std::fs::write(dir.join(format!("{name}-ledger")), ledger)?;
+    }
+    Ok(())
 }
 
 fn main() -> Result<(), server::Error> {
@@ -161,6 +228,7 @@ fn main() -> Result<(), server::Error> {
     std::fs::write(dir.join("rounds.jsonl"), rounds)?;
     std::fs::write(dir.join("ledger"), ledgers[2].encode())?;
     std::fs::write(dir.join("marked-ledger"), mark()?.encode())?;
+    write_ledgers(&dir)?;
     let reasons = [
         Reason::Forced,
         Reason::BrokenLink { from: "n1".into(), to: "n2".into() },
@@ -171,6 +239,9 @@ fn main() -> Result<(), server::Error> {
         Reason::MakesRoom { server: "n1".into() },
         Reason::ReportedAlive,
         Reason::RespondsAgain,
+        Reason::Down { before: 0, after: 1 },
+        Reason::RaisesQuorum { server: "n1".into(), why: "it is pinned".to_owned() },
+        Reason::LastWithState,
     ];
     std::fs::write(dir.join("reasons.json"), json!(reasons).to_string())?;
     // The server leads in the terms 2 and 3. The snapshot holds what the first wrote, and the log after it the rest.

@@ -1,6 +1,7 @@
 //! The data directories of earlier releases open without loss. The scripts in `data` wrote them, and recorded the API
 //! responses of each release.
 
+mod databases;
 #[path = "../../../raft/examples/durable/server.rs"]
 mod server;
 #[path = "../data/sqlite.rs"]
@@ -14,36 +15,42 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use autopilot::capacity::{Capacity, CapacityConfig};
 use autopilot::core::{Evidence, Record, Replay};
 use autopilot::ledger::LedgerStateMachine;
+use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
-    ApplicationIntegration, Config, Ledger, PromoterExt, RaftApplication, Reason, StablePromoter,
+    ApplicationIntegration, Autopilot, Config, KnownServer, Ledger, LogIndex, Promoter, PromoterExt,
+    RaftApplication, Reason, Server, StablePromoter, StoredLedger, Term,
 };
 use autopilot_node::Node;
 use autopilot_node::config::AgentConfig;
-use autopilot_sqlite::rusqlite::Connection;
-use autopilot_sqlite::{Command, Context};
 use flate2::read::GzDecoder;
 use live_tests::http::{get, put, request};
 use live_tests::process::{printed, run};
 use live_tests::{Agent, wait_for};
+use promoter_plugins::{Policies, Upgrade};
 use raft::History;
 use raft::storage::{DataDirectory, SnapshotStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
+use tokio::time::sleep;
 
 /// The archives of `make-data`.
-const AGENTS: [&str; 5] = ["agent-0.1.0-alpha", "agent-0.1.1", "agent-0.1.2", "agent-0.1.3", "agent-0.1.4"];
+const AGENTS: [&str; 6] =
+    ["agent-0.1.0-alpha", "agent-0.1.1", "agent-0.1.2", "agent-0.1.3", "agent-0.1.4", "agent-0.1.5"];
 /// The archives of `make-application-data`, each with its route and the files to delete from its data directory. The
 /// server then rebuilds its database from the snapshot, or from the log alone.
-const APPLICATIONS: [(&str, &str, &[&str]); 12] = [
+const APPLICATIONS: [(&str, &str, &[&str]); 15] = [
     ("counter-0.1.0", "/counter", &[]),
     ("counter-0.1.1", "/counter", &[]),
     ("counter-0.1.2", "/counter", &[]),
     ("counter-0.1.3", "/counter", &[]),
     ("counter-0.1.4", "/counter", &[]),
+    ("counter-0.1.5", "/counter", &[]),
     ("notes-0.1.2", "/notes/key", &[]),
     ("notes-0.1.2", "/notes/key", &["notes.redb"]),
     ("notes-0.1.2", "/notes/key", &["notes.redb", "snapshots"]),
@@ -51,24 +58,31 @@ const APPLICATIONS: [(&str, &str, &[&str]); 12] = [
     ("notes-0.1.3", "/notes/key", &["notes.redb"]),
     ("notes-0.1.4", "/notes/key", &[]),
     ("notes-0.1.4", "/notes/key", &["notes.redb"]),
+    ("notes-0.1.5", "/notes/key", &[]),
+    ("notes-0.1.5", "/notes/key", &["notes.redb"]),
 ];
 /// The same for the application in `sqlite.rs`.
-const SQLITE: [(&str, &[&str]); 6] = [
+const SQLITE: [(&str, &[&str]); 9] = [
     ("sqlite-0.1.3", &[]),
     ("sqlite-0.1.3", &["sqlite.db"]),
     ("sqlite-0.1.3", &["sqlite.db", "snapshots"]),
     ("sqlite-0.1.4", &[]),
     ("sqlite-0.1.4", &["sqlite.db"]),
     ("sqlite-0.1.4", &["sqlite.db", "snapshots"]),
+    ("sqlite-0.1.5", &[]),
+    ("sqlite-0.1.5", &["sqlite.db"]),
+    ("sqlite-0.1.5", &["sqlite.db", "snapshots"]),
 ];
 /// The archives of `make-recovery-data`.
-const RECOVERIES: [&str; 3] = ["recovery-0.1.2", "recovery-0.1.3", "recovery-0.1.4"];
+const RECOVERIES: [&str; 4] = ["recovery-0.1.2", "recovery-0.1.3", "recovery-0.1.4", "recovery-0.1.5"];
 /// The archives of `make-fork-data`.
-const FORKS: [&str; 2] = ["fork-0.1.3", "fork-0.1.4"];
+const FORKS: [&str; 3] = ["fork-0.1.3", "fork-0.1.4", "fork-0.1.5"];
 /// The archives of `make-rollback-data`.
-const ROLLBACKS: [&str; 1] = ["rollback-0.1.4"];
+const ROLLBACKS: [&str; 2] = ["rollback-0.1.4", "rollback-0.1.5"];
+/// The archives of `make-upgrade-data`.
+const UPGRADES: [&str; 1] = ["upgrade-0.1.5"];
 /// The archives of `make-library-data.rs`.
-const LIBRARIES: [&str; 3] = ["library-0.1.2", "library-0.1.3", "library-0.1.4"];
+const LIBRARIES: [&str; 4] = ["library-0.1.2", "library-0.1.3", "library-0.1.4", "library-0.1.5"];
 
 /// The stored Raft addresses use the three ports after this one. The test binds this port as a lock, so that a
 /// concurrent test run waits.
@@ -131,6 +145,15 @@ fn remove_files(dir: &Path, names: &[&str]) {
     }
 }
 
+/// Checks the cases at the same time, because their servers mostly wait for timeouts.
+fn in_parallel<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(|| check(case));
+        }
+    });
+}
+
 fn use_any_ports(config: &mut AgentConfig) {
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     (config.raft_addr, config.http_addr, config.gossip_addr) = (any_port, any_port, any_port);
@@ -138,6 +161,11 @@ fn use_any_ports(config: &mut AgentConfig) {
 
 fn remove_keys(object: &mut Value, keys: &[&str]) {
     object.as_object_mut().expect("an object").retain(|key, _| !keys.contains(&key.as_str()));
+}
+
+/// Reads the first line of a file that a server has written.
+fn read_record(path: &Path) -> Value {
+    decode_whole(&fs::read_to_string(path).expect("the file"))
 }
 
 /// Starts this binary on a release's data, and compares its responses with those of the release.
@@ -221,11 +249,26 @@ fn recorded_rounds_are_read_whole() {
 
 #[test]
 fn typed_data_and_backups_open() {
-    std::thread::scope(|scope| {
-        for (name, route, deleted) in APPLICATIONS {
-            scope.spawn(move || check_application_data(name, route, deleted));
-        }
+    in_parallel(APPLICATIONS, |(name, route, deleted)| check_application_data(name, route, deleted));
+}
+
+/// From 0.1.5 on, the file `applied-by` says which build has applied the log. Another build then replaces a lost database
+/// from the log only if an operator allows it.
+fn allow_replay(name: &str, deleted: &[&str], url: &str) {
+    if deleted.is_empty() || is_before_0_1_5(name) {
+        return;
+    }
+    let index = wait_for("the server to ask", || {
+        let refusal = request("POST", &format!("{url}/v1/operator/raft/accept-loss?index=0"), b"")?.body;
+        let index = refusal.split_once("waits at log index ").and_then(|(_, rest)| rest.split_once(';'));
+        index.map(|(index, _)| index.to_owned()).ok_or_else(|| format!("{name}: {refusal}"))
     });
+    let response = request("POST", &format!("{url}/v1/operator/raft/accept-loss?index={index}"), b"");
+    response.and_then(live_tests::http::Response::ok).expect("the permission");
+}
+
+fn is_before_0_1_5(name: &str) -> bool {
+    ["-0.1.2", "-0.1.3", "-0.1.4"].iter().any(|version| name.ends_with(version))
 }
 
 fn check_application_data(name: &'static str, route: &str, deleted: &[&str]) {
@@ -234,6 +277,7 @@ fn check_application_data(name: &'static str, route: &str, deleted: &[&str]) {
     remove_files(&agent.data, deleted);
     agent.example = name.split('-').next();
     agent.start(&[]);
+    allow_replay(name, deleted, &agent.url(""));
     let append = || {
         wait_for("a read", || agent.request("GET", route, b"")?.ok());
         wait_for("a write", || agent.request("POST", route, b"x")?.ok())
@@ -242,87 +286,6 @@ fn check_application_data(name: &'static str, route: &str, deleted: &[&str]) {
     let backup = fs::read(dir.path().join("backup.snap")).expect("the backup");
     wait_for("the restore", || agent.request("PUT", "/v1/snapshot", &backup)?.ok());
     assert_eq!(append(), "71", "{name} without {deleted:?}");
-}
-
-#[test]
-fn sqlite_data_and_backups_open() {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    for (name, deleted) in SQLITE {
-        let dir = unpack(name);
-        let data = dir.path().join("n1");
-        remove_files(&data, deleted);
-        let builder = sqlite::builder().data_dir(&data).configure(use_any_ports);
-        let node = runtime.block_on(builder.start()).expect("the start");
-        let send = |method, path, body: &[u8]| {
-            wait_for(path, || request(method, &format!("http://{}{path}", node.addresses().http), body)?.ok())
-        };
-        assert_eq!(send("POST", "/rows", b"x"), "101", "{name} without {deleted:?}");
-        send("PUT", "/v1/snapshot", &fs::read(dir.path().join("backup.snap")).expect("the backup"));
-        assert_eq!(send("POST", "/rows", b"x"), "71", "{name} without {deleted:?}");
-        runtime.block_on(node.stop());
-        // A rebuild from the snapshot would hide that the database was unreadable.
-        assert_eq!(find_child(&data, "damaged"), None);
-    }
-}
-
-/// From the log alone, this needs the change of format, and the leader's budget in each command.
-#[test]
-fn sqlite_budgets_row_ids_and_format_index_are_kept() {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    // Release 0.1.3 has none of them.
-    for (name, deleted) in &SQLITE[3..] {
-        let dir = unpack(name);
-        let data = dir.path().join("n1");
-        let read_database = || -> (Vec<u8>, String) {
-            let sql = "SELECT value, name FROM _autopilot_checkpoint, sqlite_schema
-                       WHERE key = CAST('APf1' AS BLOB) AND type = 'index' AND tbl_name = 'budgets'";
-            let db = Connection::open(data.join("sqlite.db")).expect("the database");
-            db.query_one(sql, [], |row| row.try_into()).expect("the format's index, and one for the row ids")
-        };
-        let stored = read_database();
-        remove_files(&data, deleted);
-        let builder = sqlite::builder().data_dir(&data).configure(use_any_ports);
-        let node = runtime.block_on(builder.start()).expect("the start");
-        wait_for("a write", || {
-            request("POST", &format!("http://{}/rows", node.addresses().http), b"x")?.ok()
-        });
-        let rows = autopilot_sqlite::read(&node, |db| {
-            let sql = "SELECT min(rowid), count(*) FROM budgets WHERE budget = ?1";
-            db.query_one(sql, [sqlite::BUDGET], |row| <(u32, u32)>::try_from(row))
-        });
-        assert_eq!(runtime.block_on(rows).expect("a read"), (8, 100), "{name} without {deleted:?}");
-        assert_eq!(node.format(), 3);
-        runtime.block_on(node.stop());
-        assert_eq!(read_database(), stored, "{name} without {deleted:?}");
-    }
-}
-
-/// A build of `sqlite.rs` whose last script has changed.
-#[derive(Serialize, serde::Deserialize)]
-struct Edited(String);
-
-impl Command for Edited {
-    type Response = u32;
-
-    const MIGRATIONS: &[&str] =
-        &[sqlite::Insert::MIGRATIONS[0], sqlite::Insert::MIGRATIONS[1], "CREATE TABLE other (budget)"];
-
-    fn apply(self, _: &Connection, _: &Context) -> autopilot_sqlite::Result<u32> {
-        Ok(0)
-    }
-}
-
-#[test]
-fn stored_checksums_refuse_an_edited_script() {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    for (name, deleted) in SQLITE[3..].iter().filter(|(_, deleted)| !deleted.contains(&"snapshots")) {
-        let dir = unpack(name);
-        let data = dir.path().join("n1");
-        remove_files(&data, deleted);
-        let builder = autopilot_sqlite::builder::<Edited>("rows").data_dir(&data).configure(use_any_ports);
-        let refusal = format!("{:?}", runtime.block_on(builder.start()).err());
-        assert!(refusal.contains("migration 3 of this build"), "{name} without {deleted:?}: {refusal}");
-    }
 }
 
 #[test]
@@ -365,6 +328,79 @@ fn roster_marks_are_read_whole() {
         assert!(is_subset(&old, &new), "{old}\nbecame\n{new}");
         let marked = &new["memory"]["roster"]["n3"];
         assert!(marked["unique_writes"] == "reported" && marked["is_succeeded"] == true, "{new}");
+        assert!(is_before_0_1_5(name) || marked["is_reused"] == true, "{new}");
+    }
+}
+
+/// Checks that a ledger of `make-library-data.rs` is read whole, and starts the next leader with it. The members are n1, n2
+/// and so on, with these versions. The voters come first.
+async fn take_over(
+    path: &Path,
+    (voters, versions): (usize, &[&str]),
+    application: FakeApplication,
+    promoter: impl Promoter,
+) -> (FakeCluster, Autopilot) {
+    let ledger = fs::read(path).expect("the ledger");
+    let (old, new) =
+        (ledger_body(&ledger), ledger_body(&Ledger::decode(&ledger).expect("a known format").encode()));
+    assert!(is_subset(&old, &new), "{old}\nbecame\n{new}");
+    application.set_ledger(Some(StoredLedger { ledger, age: Duration::ZERO, age_min: Duration::ZERO }));
+    let members = (1..).zip(versions).map(|(number, version)| {
+        let known = KnownServer::alive(format!("n{number}"), format!("n{number}.test:8300"));
+        application.know(KnownServer { version: (*version).into(), ..known.clone() });
+        let member = if number <= voters { Server::voter } else { Server::nonvoter };
+        member(known.id, known.address)
+    });
+    let cluster = FakeCluster::new(members.collect());
+    cluster.edit(|view| view.term = Term(2));
+    let builder = Autopilot::builder(cluster.clone(), application).promoter(promoter);
+    let autopilot = builder.clock(runtime_clock()).start(Term(2)).await;
+    sleep(Duration::from_secs(60)).await;
+    (cluster, autopilot)
+}
+
+/// The standbys n4 and n5 were listed under a stated size of three.
+#[tokio::test(start_paused = true)]
+async fn listed_servers_vote_only_once_their_listing_is_old() {
+    // Earlier releases stored none of these ledgers.
+    for name in &LIBRARIES[3..] {
+        let (dir, application) = (unpack(name), FakeApplication::default());
+        application.set_capacity(CapacityConfig::default().with_wanted_servers(5));
+        let path = dir.path().join("listed-ledger");
+        let (cluster, autopilot) = take_over(&path, (3, &["1"; 5]), application, StablePromoter).await;
+        assert_eq!(cluster.voters().len(), 3);
+        sleep(Capacity::LISTING_LASTS).await;
+        assert_eq!(cluster.voters().len(), 5);
+        autopilot.stop().await;
+    }
+}
+
+/// n4 and n5 lost their votes while they were down.
+#[tokio::test(start_paused = true)]
+async fn demoted_servers_skip_the_stabilization_time() {
+    for name in &LIBRARIES[3..] {
+        let (dir, application) = (unpack(name), FakeApplication::default());
+        let server_stabilization_time = Duration::from_secs(3_600);
+        application.set_config(Some(Config { server_stabilization_time, ..Config::default() }));
+        let path = dir.path().join("demoted-ledger");
+        let (cluster, autopilot) = take_over(&path, (3, &["1"; 5]), application, StablePromoter).await;
+        assert_eq!(cluster.voters().len(), 5);
+        autopilot.stop().await;
+    }
+}
+
+/// Two more of the six voters have been upgraded since. Without the stored size, that looks like the cutover of a cluster
+/// of three.
+#[tokio::test(start_paused = true)]
+async fn upgrade_keeps_its_number_of_voters() {
+    for name in &LIBRARIES[3..] {
+        let (dir, policies) = (unpack(name), Policies::from(Upgrade::default()));
+        let (path, versions) = (dir.path().join("upgrade-ledger"), ["1", "1", "1", "2", "2", "2"]);
+        let (cluster, autopilot) =
+            take_over(&path, (6, &versions), FakeApplication::default(), policies).await;
+        // Halfway through, the policy states one voter more.
+        assert_eq!((cluster.voters().len(), autopilot.state().voters_wanted()), (6, Some(7)));
+        autopilot.stop().await;
     }
 }
 
@@ -387,7 +423,7 @@ fn server_that_a_recovery_dropped_stays_marked() {
 
 #[test]
 fn both_sides_of_a_recovery_open() {
-    for name in RECOVERIES {
+    in_parallel(RECOVERIES, |name| {
         let dir = unpack(name);
         let [_, lost, _] = ["n1", "n2", "n3"].map(|id| {
             let text = fs::read_to_string(dir.path().join(id).join("rebuilds")).expect("the record");
@@ -413,7 +449,7 @@ fn both_sides_of_a_recovery_open() {
         wait_for("retention to remove the backup, its marker and the temporary file", || {
             leftovers.iter().find(|file| file.exists()).map_or(Ok(()), |file| Err(format!("{file:?}")))
         });
-    }
+    });
 }
 
 /// Returns a stopped server for one of the directories of `make-fork-data`.
@@ -429,7 +465,7 @@ fn read_key(agent: &Agent) -> String {
 
 #[test]
 fn cluster_name_is_checked_and_backups_under_any_name_are_pruned() {
-    for dir in FORKS.map(unpack) {
+    in_parallel(FORKS.map(unpack), |dir| {
         let unnamed = Agent::new(&dir.path().join("single"), "n1");
         let refusal = printed(&run(&mut unnamed.command()));
         assert!(refusal.contains("production"), "{refusal}");
@@ -443,18 +479,18 @@ fn cluster_name_is_checked_and_backups_under_any_name_are_pruned() {
         wait_for("retention", || {
             stored.iter().find(|it| it.exists()).map_or(Ok(()), |it| Err(format!("{it:?}")))
         });
-    }
+    });
 }
 
 #[test]
 fn copy_with_a_short_log_is_detached() {
-    for dir in FORKS.map(unpack) {
+    in_parallel(FORKS.map(unpack), |dir| {
         let mut agent = fork_agent(&dir, "detached", "n1");
         agent.start(&[]);
         agent.wait_for_log("starting without the end of the log");
         // As one of three voters, it could not serve this.
         assert_eq!(read_key(&agent), "copied");
-    }
+    });
 }
 
 #[test]
@@ -482,8 +518,49 @@ fn fence_and_unconfirmed_address_keep_their_meaning() {
 }
 
 #[test]
+fn undecided_side_serves_and_asks_for_a_choice() {
+    // Earlier releases fenced one side.
+    for name in &FORKS[2..] {
+        let dir = unpack(name);
+        let mut agent = fork_agent(&dir, "undecided", "n1");
+        let record = read_record(&agent.data.join("fence"));
+        let other: raft::ClusterId = decode_whole(&record["undecided"][0].to_string());
+        // It runs alone, so only its data can tell it about the other side.
+        agent.start(&[]);
+        assert_eq!(read_key(&agent), "recovered");
+        wait_for("the finding", || {
+            let health = get(&agent.url("/v1/operator/autopilot/health"))?.body;
+            let is_raised = health.contains("related-cluster") && health.contains(&other.to_string());
+            if is_raised { Ok(()) } else { Err(health) }
+        });
+    }
+}
+
+#[test]
+fn use_of_the_original_and_the_side_that_was_left_are_kept() {
+    // Earlier releases stored neither.
+    for name in &FORKS[2..] {
+        let dir = unpack(name);
+        let read = |file| -> Value {
+            let text = fs::read_to_string(dir.path().join(file)).expect("the file");
+            json!(decode_whole::<raft::fence::Record>(&text))
+        };
+        let left = &read("rejoined/n1/fence")["left"];
+        assert!(left.is_u64() && *left == read("fenced/n1/fence")["fences"][0]["fenced"], "{left}");
+
+        let stored = read("outdated/n3/fence");
+        let mut agent = fork_agent(&dir, "outdated", "n3");
+        agent.start(&[]);
+        let side = get(&agent.url("/v1/agent/side")).expect("a response").json();
+        let fences = &side["Side"]["fences"];
+        assert!(side["IsFenced"] == true && is_subset(&stored["fences"], fences), "{stored}\nbecame\n{side}");
+        assert_eq!(fences[0]["is_original_in_use"], true);
+    }
+}
+
+#[test]
 fn both_histories_of_a_rejoined_server_open() {
-    for dir in FORKS.map(unpack) {
+    in_parallel(FORKS.map(unpack), |dir| {
         let mut agent = fork_agent(&dir, "rejoined", "n1");
         let set_aside = find_child(&agent.data, "set-aside-").expect("the old data");
         for (data, value) in [(agent.data.clone(), "original"), (set_aside.clone(), "recovered")] {
@@ -497,7 +574,7 @@ fn both_histories_of_a_rejoined_server_open() {
         let backup = fs::read(set_aside.join("backup.snap")).expect("the backup");
         wait_for("the restore", || put(&agent.url("/v1/snapshot"), &backup)?.ok());
         assert_eq!(read_key(&agent), "recovered");
-    }
+    });
 }
 
 /// The snapshot holds one tag, mark and departure, and the log after it another of each.
@@ -506,6 +583,9 @@ async fn check_history_and_tags(dir: &Path, raft: &raft::Raft, application: &Raf
     let mut new = raft.side().await.expect("a running server").history;
     new.truncate_after(old.last());
     assert_eq!(new, old);
+    // Equality ignores the clients' writes. Releases before 0.1.5 know only a range for their number.
+    let ((least, most), writes) = (old.writes_from(LogIndex(1)), new.writes_from(LogIndex(1)));
+    assert!(least <= writes.0 && writes.1 <= most, "{old:?}\nbecame\n{new:?}");
     raft.add_nonvoter("n2".into(), "n2:1".into(), None).await.expect("a second member");
     let servers = application.known_servers().await.expect("the members");
     let tags: Value = servers.iter().map(|server| json!(*server.meta)).collect();
@@ -515,7 +595,7 @@ async fn check_history_and_tags(dir: &Path, raft: &raft::Raft, application: &Raf
 /// Without its database, the server reads the snapshot and the log in place of the checkpoint.
 #[test]
 fn replicated_ledger_opens() {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let runtime = Runtime::new().expect("a runtime");
     for name in LIBRARIES {
         for database in ["state.redb", "new.redb"] {
             let dir = unpack(name);
@@ -559,7 +639,7 @@ fn evidence_and_reasons_keep_their_meaning() {
 /// In 0.1.1, the notes example was a byte-level state machine on redb.
 #[test]
 fn durable_data_and_backup_open() {
-    let (dir, runtime) = (unpack("notes-0.1.1"), tokio::runtime::Runtime::new().expect("a runtime"));
+    let (dir, runtime) = (unpack("notes-0.1.1"), Runtime::new().expect("a runtime"));
     let open = |path: &Path| Ok((store::Store::open(&path.join("notes.redb")).expect("the database"), ()));
     let builder = Node::raw_builder("notes", open).data_dir(dir.path().join("n1")).configure(use_any_ports);
     let node = runtime.block_on(builder.start()).expect("the start");
