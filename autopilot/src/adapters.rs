@@ -43,6 +43,10 @@ impl Cluster for Raft {
         peers.chain([(self.id().clone(), Latency::new(metrics.sync_time, Some(Duration::ZERO)))]).collect()
     }
 
+    fn heartbeat_interval(&self) -> Option<Duration> {
+        Some(self.reloadable_config().heartbeat_interval)
+    }
+
     async fn caught_up(&self) -> Result<(), ClusterError> {
         self.linearizable_read().await?;
         Ok(())
@@ -121,6 +125,10 @@ impl Cluster for WeakRaft {
             Some(raft) => raft.latencies().await,
             None => BTreeMap::new(),
         }
+    }
+
+    fn heartbeat_interval(&self) -> Option<Duration> {
+        self.upgrade()?.heartbeat_interval()
     }
 
     async fn caught_up(&self) -> Result<(), ClusterError> {

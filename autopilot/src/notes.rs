@@ -42,6 +42,10 @@ pub(crate) const SLOW_DISK: &str = "slow-disk";
 /// A server responds, but its round trip makes it unhealthy.
 /// Remedy: raise `last_contact_threshold` to the value in the message.
 pub(crate) const DISTANT_SERVER: &str = "distant-server";
+/// The engine's `heartbeat_interval` is above `last_contact_threshold`, so running servers count as unhealthy.
+/// Remedy: raise `last_contact_threshold` to the value in the message.
+#[cfg(feature = "tokio")]
+pub(crate) const CONFLICTING_SETTINGS: &str = "conflicting-settings";
 /// A server has been an outlier for some time.
 /// Remedy: check its disk and network.
 pub(crate) const OUTLIER: &str = "outlier";

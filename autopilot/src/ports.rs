@@ -104,6 +104,12 @@ pub trait Cluster: Send + Sync + 'static {
         BTreeMap::new()
     }
 
+    /// Returns how often the leader sends heartbeats. Called in each round, to report a `last_contact_threshold` that is too
+    /// short for them. Default: unknown.
+    fn heartbeat_interval(&self) -> Option<Duration> {
+        None
+    }
+
     /// Leaves the current joint configuration, if any. Called when a committed joint configuration lasts from
     /// one round to the next. The default does nothing, for an engine that always finishes a change by itself.
     ///
@@ -391,6 +397,10 @@ impl<T: Cluster + ?Sized> Cluster for Arc<T> {
 
     async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
         (**self).latencies().await
+    }
+
+    fn heartbeat_interval(&self) -> Option<Duration> {
+        (**self).heartbeat_interval()
     }
 
     async fn finish_joint_change(&self) -> Result<(), ClusterError> {

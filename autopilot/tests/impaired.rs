@@ -107,7 +107,9 @@ fn hung_voters_are_demoted_if_that_raises_tolerance() {
     let four = three_atomic().voter("n4");
     let five = three_atomic().voter("n4").voter("n5");
     assert_eq!(step(&hung(four.clone(), "n4")), demote("n4"));
-    assert_eq!(step(&hung(hung(five.clone(), "n4"), "n5")), demote("n4"));
+    let two_silent = hung(hung(five.clone(), "n4"), "n5");
+    assert_eq!(refusals(&two_silent, &StablePromoter), ["floor", "floor"]);
+    assert_eq!(step(&two_silent.config(|config| config.min_quorum = 3)), demote("n4"));
     assert_eq!(step(&hung(five, "n4")), None);
     assert_eq!(step(&hung(three_atomic(), "n3")), None);
     assert_eq!(step_of(&hung(three_atomic().nonvoter("n4"), "n3"), &KeepThreeVoters), swap("n3", "n4"));

@@ -22,6 +22,7 @@ use raft::{
 };
 
 use crate::support::fakes::{TERM, address, autopilot_for, fail_over, fakes, members};
+use crate::support::promoters::take;
 use crate::support::servers::Servers;
 use crate::support::{finding_codes, id, poll, sleep_secs, wait_until};
 
@@ -491,4 +492,51 @@ async fn records_in_the_log_can_be_told_from_commands() {
     let [record, command] =
         [raft.entry(raft::LogIndex(last.0 - 1)).await.unwrap(), raft.entry(last).await.unwrap()];
     assert_eq!([&record, &command].map(ReplicatedLedger::is_record), [true, false], "{record:?}");
+}
+
+/// The guarantee covers round trips of up to 300 ms and syncs of up to 1.5 s.
+#[tokio::test(start_paused = true)]
+async fn standby_stays_stable_through_a_slow_election() {
+    for (one_way, sync) in [(100, 1), (150, 1), (0, 500), (0, 1_500), (150, 700), (150, 1_500)] {
+        let servers = Servers::start(3, 1).await;
+        servers["n1"].raft.add_nonvoter(id("n4"), address("n4").into(), None).await.unwrap();
+        servers.network.inject_faults(1, one_way..=one_way, 0);
+        let mut supervisors = Vec::new();
+        for server in servers.by_id.values() {
+            server.delay(Operation::Write, Duration::from_millis(sync));
+            let application = RaftApplication::new(&server.raft, 5 * SECOND).ledger(server.ledger.clone());
+            let builder = autopilot_for(server.raft.clone(), application).promoter(take(3));
+            supervisors.push(supervise(server.raft.leadership(), builder));
+        }
+        sleep_secs(30).await;
+        assert!(supervisors[0].current().is_some(), "n1 leads");
+        servers["n1"].shutdown().await;
+        let mut has_served_probation = true;
+        wait_until("n4 votes", async || {
+            let Some(autopilot) = supervisors[1..].iter().find_map(Supervisor::current) else { return false };
+            let state = autopilot.state();
+            let Some(standby) = state.server(&id("n4")) else { return false };
+            if !standby.is_voter() {
+                has_served_probation =
+                    standby.stable_at >= state.first_state_at + state.server_stabilization_time;
+            }
+            standby.is_voter()
+        })
+        .await;
+        assert!(!has_served_probation, "{one_way} ms each way, syncs of {sync} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_that_are_too_rare_for_the_health_check_are_a_finding() {
+    let servers = Servers::start(1, 0).await;
+    servers.supervise(|server| RaftApplication::new(&server.raft, 5 * SECOND).ledger(server.ledger.clone()));
+    let autopilot = servers.wait_for("it is healthy", |state| state.healthy).await;
+    for (millis, expected) in [(200, vec![]), (300, vec!["conflicting-settings"]), (50, vec![])] {
+        let mut config = servers["n1"].raft.reloadable_config();
+        (config.heartbeat_interval, config.election_timeout) = (Duration::from_millis(millis), SECOND);
+        servers["n1"].raft.reload_config(config).await.unwrap();
+        sleep_secs(2).await;
+        assert_eq!(finding_codes(&autopilot), expected, "{millis} ms");
+    }
 }

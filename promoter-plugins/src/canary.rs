@@ -1,11 +1,24 @@
 //! The canary of a blue/green upgrade: the first server of the new version. It votes during a soak period, before the
 //! other new servers are promoted.
 
-use autopilot::{HealthReason, NodeStatus, ServerState};
+use autopilot::promoter::PromoterMemory;
+use autopilot::{HealthReason, NodeStatus, ServerId, ServerState};
+use serde::{Deserialize, Serialize};
 
 use crate::selection::{Candidates, VersionClass};
+use crate::size;
 use crate::upgrade::Versions;
 use crate::view::{View, is_barred_by_policy};
+
+/// The key of [`Soak`] in the promoter's memory. Ledgers store it.
+pub(crate) const MEMORY_KEY: &str = "policies.canary";
+
+/// The server that votes as the canary. The age of this entry is how long it has done so without a break.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Soak {
+    version: String,
+    server: ServerId,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Canary<'a> {
@@ -13,13 +26,13 @@ pub(crate) enum Canary<'a> {
     Off,
     /// No server of the new version votes yet.
     Pending,
-    /// It votes, and has not been healthy for long enough.
+    /// It votes and is healthy, but not yet for long enough.
     Soaking(&'a ServerState),
     /// It is unhealthy without evidence of a failure, as just after an election.
     Suspect(&'a ServerState),
     /// It failed. `None` once the settings record the upgrade as halted.
     Failed(Option<&'a ServerState>),
-    /// It has been healthy for the whole soak period.
+    /// It has voted and been healthy for the whole soak period.
     Passed,
 }
 
@@ -40,11 +53,20 @@ impl<'a> Canary<'a> {
         }
         // A rollback returns to a version that has run before.
         let Some(soak) = versions.upgrade.canary.filter(|_| !is_rollback) else { return Self::Off };
-        if new.iter().any(|voter| voter.server.health.is_stable(soak, view.now)) {
+        let memory = view.state.promoter_memory();
+        let remembered = memory.get::<Soak>(MEMORY_KEY).filter(|it| versions.target() == Some(&it.version));
+        let is_remembered = |voter: &ServerState| remembered.as_ref().is_some_and(|it| it.server == voter.id);
+        let healthy = new.iter().map(|voter| voter.server).filter(|voter| voter.health.healthy);
+        let healthy = healthy.min_by_key(|voter| !is_remembered(voter));
+        let has_passed = match memory.age(size::MEMORY_KEY) {
+            Some(_) => healthy.is_some() && remembered.is_some() && memory.age(MEMORY_KEY) >= Some(soak),
+            // A wrapper does not forward the memory, so the time as a non-voter counts too.
+            None => new.iter().any(|voter| voter.server.health.is_stable(soak, view.now)),
+        };
+        if has_passed {
             return Self::Passed;
         }
-        let healthy = new.iter().map(|voter| voter.server).find(|voter| voter.health.healthy);
-        // The new version already has the majority of the votes. A new leader has only restarted the soak timer.
+        // The new version already has the majority of the votes. A new leader without a ledger has only restarted the period.
         if let Some(canary) = healthy
             && new.len() > old.len()
         {
@@ -69,6 +91,20 @@ impl<'a> Canary<'a> {
             (Some(canary), _) => Self::Soaking(canary),
             (None, Some(canary)) => Self::Suspect(canary),
             (None, None) => Self::Pending,
+        }
+    }
+
+    /// Starts, continues or ends the soak period of the upgrade to `version`.
+    pub(crate) fn remember(self, version: &str, memory: &mut PromoterMemory) {
+        match self {
+            Self::Soaking(canary) => {
+                let soak = Soak { version: version.to_owned(), server: canary.id.clone() };
+                if memory.get(MEMORY_KEY).as_ref() != Some(&soak) {
+                    memory.set(MEMORY_KEY, soak);
+                }
+            }
+            Self::Passed => {}
+            Self::Off | Self::Pending | Self::Suspect(_) | Self::Failed(_) => memory.remove(MEMORY_KEY),
         }
     }
 

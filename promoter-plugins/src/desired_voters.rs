@@ -119,8 +119,10 @@ fn collect_candidates<'a>(
         rules: zone.iter().map(|_| Rule::Even).chain(levels.iter().map(|_| Rule::NoMajority)).collect(),
         size,
         surplus: view.state.stable_size.is_some_and(|size| view.state.voters.len() > size),
-        has_barred_voter: voters(view.state)
-            .any(|it| is_barred_by_policy(it) && !is_read_replica(policies, it)),
+        has_barred_voter: voters(view.state).any(|it| {
+            (is_barred_by_policy(it) && !is_read_replica(policies, it))
+                || (view.is_drained(it) && view.state.voters.len() <= view.min_quorum)
+        }),
     };
     let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
     let mut domain_ids = DomainIds::default();

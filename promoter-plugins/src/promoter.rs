@@ -12,11 +12,12 @@ use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerSt
 
 use crate::description::Describer;
 use crate::desired_voters::{DesiredVoters, is_read_replica, never_votes, potential_voters};
-use crate::size::{MEMORY_KEY, UpgradeSize};
+use crate::migration::Migration;
+use crate::size::{self, UpgradeSize};
 use crate::view::View;
 use crate::warnings::Summary;
 use crate::zones::{self, Count, ZoneState, tag};
-use crate::{Policies, ReadReplicas, UpgradeStatus, changes, warnings};
+use crate::{Policies, ReadReplicas, UpgradeStatus, canary, changes, warnings};
 
 impl Policies {
     /// The zones with their servers, voters and tolerance; empty without zones.
@@ -143,17 +144,27 @@ impl Promoter for Policies {
     }
 
     fn voters_wanted(&self, state: &State) -> Option<usize> {
-        Some(upgrade_size(self, &state.into())?.voters)
+        Some(migration(self, &state.into())?.size)
     }
 
-    /// Remembers the number of voters for as long as a blue/green upgrade lasts.
+    /// Remembers the number of voters and the canary for as long as a blue/green upgrade lasts.
     fn remember(&self, input: &PromoterInput<'_>, memory: &mut PromoterMemory) {
-        match upgrade_size(self, &input.into()) {
-            // Setting the same value again would reset its age, and so change the ledger in every round.
-            Some(size) if memory.get(MEMORY_KEY).as_ref() != Some(&size) => memory.set(MEMORY_KEY, size),
-            // While the application fails to list its servers, their versions are unknown and the upgrade only seems over.
-            None if input.state.is_health_known() => memory.remove(MEMORY_KEY),
-            _ => {}
+        // While the application fails to list its servers, the upgrade only seems over, and the canary unhealthy.
+        let is_known = input.state.is_health_known();
+        let Some(migration) = migration(self, &input.into()) else {
+            if is_known {
+                memory.remove(size::MEMORY_KEY);
+                memory.remove(canary::MEMORY_KEY);
+            }
+            return;
+        };
+        let size = UpgradeSize { version: migration.to.to_owned(), voters: migration.size };
+        // Setting the same value again would reset its age, and so change the ledger in every round.
+        if memory.get(size::MEMORY_KEY).as_ref() != Some(&size) {
+            memory.set(size::MEMORY_KEY, size);
+        }
+        if is_known {
+            migration.canary.remember(migration.to, memory);
         }
     }
 
@@ -167,11 +178,10 @@ impl Promoter for Policies {
     }
 }
 
-/// The target version and the number of voters of the blue/green upgrade, if one is under way.
-fn upgrade_size(policies: &Policies, view: &View<'_>) -> Option<UpgradeSize> {
+/// The blue/green upgrade, if one is under way.
+fn migration<'a>(policies: &'a Policies, view: &View<'a>) -> Option<Migration<'a>> {
     let versions = policies.upgrade.as_ref()?.migration(view.state)?;
-    let migration = DesiredVoters::new(policies, view, Some(&versions)).migration?;
-    Some(UpgradeSize { version: migration.to.to_owned(), voters: migration.size })
+    DesiredVoters::new(policies, view, Some(&versions)).migration
 }
 
 fn description(policies: &Policies, server: &ServerState, state: &State) -> Description {

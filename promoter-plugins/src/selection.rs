@@ -2,7 +2,8 @@
 //! changes.
 //!
 //! A healthy voter keeps its vote, unless there are too many or the vote is better placed elsewhere. A vacancy goes to
-//! the domain with the fewest voters, within it to the server that has been healthy for longest, then to the lowest id.
+//! the domain with the fewest voters, within it to the server that has been healthy for longest, then to the lowest id. Among
+//! equal domains, a failed voter's vote goes to one without the leader.
 //!
 //! Domains form a hierarchy of levels, such as zone and rack. `at` is always an index into `Candidates::eligible`.
 
@@ -81,7 +82,8 @@ pub(crate) struct Candidates<'a> {
     pub(crate) size: Size,
     /// Whether there are more voters than [`autopilot::State::stable_size`].
     pub(crate) surplus: bool,
-    /// Whether a wrapping promoter bars a voter. That voter stays until it is replaced, so every candidate is needed.
+    /// Whether a wrapping promoter bars a voter, or `min_quorum` keeps a drained one. That voter stays until it is replaced,
+    /// so every candidate is needed.
     pub(crate) has_barred_voter: bool,
 }
 
@@ -265,7 +267,8 @@ impl Selection<'_, '_> {
         false
     }
 
-    /// The best candidate for a vacancy: by its cost, then its version, then the voters in its domains.
+    /// The best candidate for a vacancy: by its cost, then its version, then the voters in its domains, then the
+    /// leader's domain last.
     fn cheapest(&self, pool: &[usize]) -> Option<usize> {
         let eligible = &self.candidates.eligible;
         let free = pool.iter().copied().filter(|at| !self.selected.contains(at));
@@ -273,7 +276,17 @@ impl Selection<'_, '_> {
             Iterator::cmp(self.cost(a), self.cost(b))
                 .then_with(|| eligible[a].version_rank().cmp(&eligible[b].version_rank()))
                 .then_with(|| self.occupancy(a).cmp(self.occupancy(b)))
+                .then_with(|| self.joins_leader(a).cmp(&self.joins_leader(b)))
         })
+    }
+
+    /// Whether the candidate would stand in for a failed voter from the leader's top-level domain. To the leader, the beginning
+    /// of that domain's failure looks like a failure of the others, and it must not take their votes along.
+    fn joins_leader(&self, at: usize) -> bool {
+        let Candidates { eligible, failed, .. } = self.candidates;
+        let is_stand_in = !failed.is_empty() && !eligible[at].server.is_voter();
+        let leader = eligible.first().filter(|it| it.server.is_leader());
+        is_stand_in && leader.is_some_and(|it| it.domains.first() == eligible[at].domains.first())
     }
 
     /// The cost of selecting this candidate on each level. The first level weighs most.

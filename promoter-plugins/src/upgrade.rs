@@ -51,8 +51,11 @@ pub struct Upgrade {
     pub mode: UpgradeMode,
     /// The metadata key that holds the version. By default, the version that the application reports is used.
     pub tag: Option<String>,
-    /// How long the first server on the new version must be healthy before others are promoted. It votes
-    /// alongside the old voters meanwhile. Only for [`UpgradeMode::BlueGreen`].
+    /// How long one server on the new version must vote and be healthy, without a break, before others are promoted. It
+    /// votes alongside the old voters meanwhile. Only for [`UpgradeMode::BlueGreen`].
+    ///
+    /// The period is kept in the promoter's memory. Without a ledger, each new leader restarts it. Under a wrapper that does
+    /// not forward [`Promoter::remember`](autopilot::Promoter::remember), a server's healthy time as a non-voter counts too.
     #[serde(with = "autopilot::duration_text::optional")]
     pub canary: Option<Duration>,
     /// The failure tolerance that must remain while a voter restarts. Only for [`UpgradeMode::Rolling`].

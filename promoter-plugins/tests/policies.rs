@@ -127,7 +127,8 @@ fn overrides_are_respected() {
         Some(Step::Swap { id: standby.into(), address, out: "n3".into(), class: None })
     };
     assert_eq!(step(&six_servers().failed("n3"), &zones()), swap("n6"));
-    assert_eq!(step(&six_servers().failed("n3").cordoned("n6"), &zones()), swap("n4"));
+    // n4 is in the leader's zone, which would take the majority along if it is the one that is failing.
+    assert_eq!(step(&six_servers().failed("n3").cordoned("n6"), &zones()), swap("n5"));
     assert_eq!(step(&six_servers().drained("n3"), &zones()), swap("n6"));
     let mut in_maintenance = six_servers().failed("n3");
     in_maintenance.apply_override(OverrideRequest::Schedule {
@@ -409,7 +410,8 @@ fn explanations_name_the_zone_and_the_replacement() {
 fn drained_voter_does_not_stall_upgrade_in_promoting() {
     let mut policies = zones();
     policies.upgrade = Some(Upgrade::default());
-    let situation = six_servers().voter("n4").drained("n2").drained("n5").nonvoter("n7").drained("n7");
+    let situation =
+        six_servers().voter("n4").drained("n2").drained("n5").drained("n6").nonvoter("n7").drained("n7");
     let situation = situation
         .config(|config| config.min_quorum = 4)
         .with(|inputs| inputs.memory.stable_size = Some(3))

@@ -64,7 +64,7 @@ impl Task {
                 Operation::Notify => self.cx.notify_application().await,
                 Operation::Probe(purpose) => {
                     outcome = match self.prober.run(&mut self.cx, purpose).await {
-                        Ok(Some(probe)) => Outcome::Probed(probe),
+                        Ok(probe) => Outcome::Probed(probe),
                         other => other.into(),
                     };
                 }

@@ -65,7 +65,7 @@ pub struct Capacity {
     pub wanted: usize,
     /// One entry for each machine to start.
     pub missing: Vec<MissingServer>,
-    /// The machines that can be terminated, now and for [`Capacity::LISTING_LASTS`].
+    /// The machines that can be terminated, now and, under a stated size, for [`Capacity::LISTING_LASTS`].
     pub terminable: Vec<TerminableServer>,
     /// The former members that may return, because only silence or a recovery has removed them.
     pub removed: Vec<Machine>,
@@ -102,7 +102,8 @@ pub enum TerminationCause {
 }
 
 impl Capacity {
-    /// How long after its last listing a machine may still be terminated. Until then, autopilot does not rely on its server.
+    /// How long after its last listing a machine may still be terminated. Until then, autopilot does not rely on its server,
+    /// provided that the size is [stated](CapacityConfig::wanted_servers).
     pub const LISTING_LASTS: Duration = Duration::from_secs(15 * 60);
 }
 

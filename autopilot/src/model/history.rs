@@ -31,7 +31,7 @@ pub struct History {
     pub suspended: Option<Suspension>,
     /// When autopilot took its last steps, oldest first.
     pub changes: Vec<Time>,
-    /// When servers were removed or demoted as unhealthy, automatically or on request; oldest first.
+    /// When servers were removed, automatically or on request; oldest first.
     pub removals: Vec<Time>,
     /// When a voter was last removed or demoted as unhealthy.
     pub voter_removed_at: Option<Time>,
@@ -150,11 +150,14 @@ impl History {
             Step::Demote { id } => {
                 let makes_room = matches!(details.why, Reason::MakesRoom { .. });
                 if !makes_room && self.servers.get(id).is_some_and(|history| !history.healthy) {
-                    self.record_removal(true, details.at);
+                    self.voter_removed_at = Some(details.at);
                 }
                 // The server may return, so the stable size does not fall.
                 if makes_room
-                    || matches!(details.why, Reason::Down { .. } | Reason::Failed { .. } | Reason::Stale)
+                    || matches!(
+                        details.why,
+                        Reason::Down { .. } | Reason::Hung { .. } | Reason::Failed { .. } | Reason::Stale
+                    )
                 {
                     self.voters = self.voters.saturating_sub(1);
                 }
@@ -166,7 +169,10 @@ impl History {
 
     /// Records an automatic or requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
-        self.record_removal(was_voter, details.at);
+        push(&mut self.removals, details.at);
+        if was_voter {
+            self.voter_removed_at = Some(details.at);
+        }
         self.add_tombstone(details.tombstone(id));
     }
 
@@ -200,13 +206,6 @@ impl History {
 
     pub(crate) fn was_unresponsive(&self, id: &ServerId) -> bool {
         self.tombstones.get(id).is_some_and(Tombstone::is_for_unresponsive)
-    }
-
-    fn record_removal(&mut self, was_voter: bool, at: Time) {
-        push(&mut self.removals, at);
-        if was_voter {
-            self.voter_removed_at = Some(at);
-        }
     }
 
     pub(crate) fn add_tombstone(&mut self, tombstone: Tombstone) {

@@ -51,6 +51,9 @@ pub(crate) struct StoredHistory {
     /// The cluster id, if a recovery has produced it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recovered_as: Option<u64>,
+    /// The number of voters, without one that was promoted in place of a failed voter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settled_voters: Option<usize>,
     /// The incarnation of each server under a stop hold, at the time of its approval.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) held: BTreeMap<ServerId, u64>,

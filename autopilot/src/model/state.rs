@@ -355,8 +355,10 @@ pub fn server_order(a: &ServerState, b: &ServerState) -> Ordering {
     a.rank().cmp(&b.rank()).then_with(|| a.id.cmp(&b.id))
 }
 
-/// Sorts candidates for a vote or for leadership: outliers and flapping servers last, otherwise in [`server_order`].
+/// Sorts candidates for a vote or for leadership: suspects, flapping servers and outliers last, otherwise in [`server_order`].
 pub(crate) fn candidate_order(a: &ServerState, b: &ServerState) -> Ordering {
-    let drawbacks = |server: &ServerState| (server.flapping_until.is_some(), server.is_outlier());
+    let drawbacks = |server: &ServerState| {
+        (server.health.is_suspect(), server.flapping_until.is_some(), server.is_outlier())
+    };
     drawbacks(a).cmp(&drawbacks(b)).then_with(|| server_order(a, b))
 }

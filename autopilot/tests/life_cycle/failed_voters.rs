@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use autopilot::testing::Situation;
-use autopilot::{ClusterError, Config, Promoter, PromoterInput, ServerState, StablePromoter};
+use autopilot::{Cluster, ClusterError, Config, Promoter, PromoterInput, ServerState, StablePromoter};
 
 use super::Fleet;
-use crate::support::fakes::kill;
+use crate::support::fakes::{address, kill};
 use crate::support::promoters::take;
 use crate::support::rounds::{demote, stable, step};
-use crate::support::sleep_secs;
+use crate::support::{id, sleep_secs};
 
 impl Fleet {
     fn voters(&self) -> String {
@@ -76,6 +76,47 @@ async fn second_step_needs_neither_cleanup_nor_a_known_size() {
     fleet.fail_over().await;
     fleet.add("n4", 11).await;
     assert_eq!((&*fleet.voters(), fleet.autopilot.state().failure_tolerance), ("n1 n2 n4", 1));
+}
+
+/// The cluster is below its floor, and a pause holds the second step back until another server leads.
+#[tokio::test(start_paused = true)]
+async fn next_leader_takes_the_second_step_once() {
+    let mut fleet = Fleet::start(5, 0, StablePromoter).await;
+    fleet.cluster.atomic(false);
+    fleet.set_min_quorum(3);
+    fleet.kill("n4", 0).await;
+    fleet.kill("n5", 60).await;
+    fleet.set_min_quorum(0);
+    fleet.kill("n3", 4).await;
+    fleet.autopilot.pause(Duration::from_secs(600), "").await.unwrap();
+    fleet.add("n6", 12).await;
+    fleet.cluster.add_voter(id("n6"), address("n6").into(), None).await.unwrap();
+    sleep_secs(12).await;
+    fleet.fail_over().await;
+    sleep_secs(3).await;
+    assert_eq!((&*fleet.voters(), fleet.autopilot.state().stable_size), ("n1 n2 n3 n6", Some(5)));
+    fleet.autopilot.resume().await.unwrap();
+    sleep_secs(15).await;
+    assert_eq!(fleet.voters(), "n1 n2 n6");
+    fleet.kill("n6", 60).await;
+    assert_eq!(fleet.voters(), "n1 n2 n6");
+}
+
+#[tokio::test(start_paused = true)]
+async fn demoted_voters_occupy_the_budget_only_while_they_are_down() {
+    let fleet = Fleet::start(7, 0, StablePromoter).await;
+    let grace = Some(Duration::from_secs(3_600));
+    fleet.configure(|it| (it.min_quorum, it.removal.budget, it.removal.voter_after) = (3, 2, grace));
+    fleet.kill("n6", 0).await;
+    fleet.kill("n7", 15).await;
+    fleet.kill("n4", 0).await;
+    fleet.kill("n5", 30).await;
+    assert_eq!(fleet.voters(), "n1 n2 n3 n4 n5");
+    fleet.autopilot.cordon("n6", "").await.unwrap();
+    fleet.autopilot.cordon("n7", "").await.unwrap();
+    fleet.revive("n6", 0).await;
+    fleet.revive("n7", 15).await;
+    assert_eq!(fleet.voters(), "n1 n2 n3");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use autopilot::capacity::{Capacity, CapacityConfig};
 use autopilot::overrides::LeaveResponse;
@@ -22,8 +23,10 @@ async fn shrinking() -> Fleet {
 }
 
 /// n3 was listed as replaced by n4, under a promoter that makes every server a voter.
-async fn replaced() -> Fleet {
-    let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
+async fn replaced(is_size_stated: bool) -> Fleet {
+    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    let capacity = CapacityConfig::default().with_missing_after(Duration::ZERO);
+    fleet.application.set_capacity(if is_size_stated { capacity.with_wanted_servers(3) } else { capacity });
     fleet.kill("n3", 4).await;
     fleet.add("n4", 70).await;
     assert_eq!(fleet.capacity(), "size 3, replaced n3");
@@ -70,7 +73,7 @@ async fn listed_standby_is_no_fourth_voter_where_there_is_no_swap() {
 
 #[tokio::test(start_paused = true)]
 async fn replaced_server_that_returns_votes_once_its_listing_is_old() {
-    let mut fleet = replaced().await;
+    let mut fleet = replaced(true).await;
     fleet.revive("n3", 60).await;
     fleet.fail_over().await;
     sleep_secs(Capacity::LISTING_LASTS.as_secs() - 70).await;
@@ -83,8 +86,15 @@ async fn replaced_server_that_returns_votes_once_its_listing_is_old() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn listing_bars_nothing_without_a_stated_size() {
+    let fleet = replaced(false).await;
+    fleet.revive("n3", 15).await;
+    assert!(fleet.votes("n3"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_server_on_a_listed_machine_waits_even_if_it_is_uncordoned() {
-    let fleet = replaced().await;
+    let fleet = replaced(true).await;
     fleet.autopilot.add_server("n9", address("n3")).await.unwrap();
     fleet.revive("n9", 60).await;
     fleet.autopilot.uncordon("n9").await.unwrap();

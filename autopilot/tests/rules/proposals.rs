@@ -104,7 +104,7 @@ fn steps_that_the_engine_lacks_are_neither_taken_nor_prepared() {
 }
 
 #[test]
-fn demotion_waits_for_a_blocked_promotion_unless_it_lowers_the_quorum() {
+fn demotion_waits_for_a_blocked_promotion() {
     decides(
         &cooling_down(1),
         &scripted().promote("n4").demote("n3"),
@@ -129,7 +129,7 @@ fn demotion_waits_for_a_blocked_promotion_unless_it_lowers_the_quorum() {
     decides(
         &hung().voter("n5"),
         &scripted().promote("n4").demote("n3"),
-        "promote n4 cordoned, demote n3 policy",
+        "promote n4 cordoned, demote n3 awaits-promotion, demote n3 hung",
     );
     decides(
         &hung().config(|it| it.removal.swap = false),

@@ -47,7 +47,7 @@ const REPLACED: [(&str, &str); 2] = [
     // The checkers must find each defect without the help of autopilot's assertions.
     (
         "autopilot/src/core/safety/guarantee.rs",
-        "impl super::gate::Gate<'_> { pub(crate) fn assert_kept<A, B>(&self, _: A, _: B, _: Option<&super::probe::Probe>) {} }\n",
+        "impl super::gate::Gate<'_> { pub(crate) fn assert_kept<A, B, C>(&self, _: A, _: B, _: C, _: Option<&super::probe::Probe>) {} }\n",
     ),
 ];
 

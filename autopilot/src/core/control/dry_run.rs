@@ -12,10 +12,11 @@ use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::reuse::RoundBuffers;
 use crate::core::input::settings::Settings;
+use crate::core::safety::voter_count;
 use crate::core::update::progress;
 use crate::model::{
-    Actor, Capacity, ClusterView, HealthReason, History, Performed, Plan, PlannedStep, Reason, ServerStats,
-    State, Step, duration_text,
+    Actor, Capacity, ClusterView, HealthReason, History, Performed, Plan, PlannedStep, ServerStats, State,
+    Step, duration_text,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -146,14 +147,11 @@ impl DryRunPlan {
         let mut promoter_fault = None;
         let mut next_evidence = evidence.clone();
         let mut run = |inputs: &Inputs, after: Option<&PlannedStep>| {
-            if let Some(PlannedStep { step: Step::Promote { .. }, reason: Reason::Replaces { server, .. } }) =
-                after
-            {
-                next_evidence.superseded = Some(server.clone());
-            }
             // A voter keeps its grace period when it loses its vote.
             next_evidence.voted.extend(after.and_then(|it| it.step.demoted_or_removed()).cloned());
             let round = Round::decide(inputs, &next_evidence, promoter, &mut RoundBuffers::default());
+            next_evidence.settled_voters =
+                Some(voter_count::settled(&round.state, next_evidence.settled_voters));
             next_evidence.promoter_memory = round.state.promoter_memory().entries;
             promoter_fault =
                 promoter_fault.take().or(round.plan.promoter_fault(&round.state).map(String::from));

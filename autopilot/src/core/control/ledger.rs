@@ -16,7 +16,8 @@
 //! The pause is needed because an override in an unreadable ledger could forbid any action. Rejecting all requests instead would
 //! keep operators from reissuing their overrides. Suspending only removals would not do, because a cordon forbids promotions.
 //!
-//! A suspension does not carry over. A server keeps its healthy time only if it is healthy at the first poll.
+//! A suspension does not carry over. A stable standby stays so, even if the ledger is read only after the first rounds,
+//! provided that it catches up with the new leader within twice the stall timeout.
 //!
 //! An override's remaining duration is shortened only by the time that has certainly passed. In the node, that is the time since
 //! the server applied the ledger, on its monotonic clock. A wrong wall clock therefore ends no pause, and the downtime of a whole
@@ -103,6 +104,7 @@ impl Ledger {
                 roster: Roster::default(),
                 listings: Listings::default(),
                 recovered_as: None,
+                settled_voters: None,
                 held: BTreeMap::new(),
             },
             overrides,
@@ -404,8 +406,19 @@ fn expire_limits(history: &mut History, config: &Config, now: Time) {
 /// Merges into this leader's history the parts of the ledger that it cannot observe by itself.
 fn merge_history(inputs: &Inputs, imported: History) -> History {
     let mut history = inputs.history().clone();
+    let stabilization = inputs.config.clone().unwrap_or_default().server_stabilization_time;
+    // The poll that shows it may come an update interval later.
+    let catch_up_max = Config::STALL_TIMEOUT_MIN * 2 + inputs.stats_age_max / 3;
     for (id, server) in imported.servers {
         let Some(existing) = history.servers.get_mut(&id) else { continue };
+        // It counted as unhealthy only until it had caught up with this leader.
+        let caught_up_at = if existing.healthy { existing.since } else { inputs.now };
+        let is_in_time = history.first_state_at.is_some_and(|at| caught_up_at.since(at) <= catch_up_max);
+        let was_stable = server.healthy && server.credit >= stabilization;
+        if was_stable && is_in_time && existing.flaps == 0 && !inputs.view.configuration.is_voter(&id) {
+            (existing.healthy, existing.since, existing.credit) = (true, caught_up_at, server.credit);
+            existing.samples = 0;
+        }
         existing.proven |= server.proven;
         if server.flaps > existing.flaps {
             existing.flaps = server.flaps;

@@ -65,7 +65,7 @@ pub enum Operation {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// It completed, or there was none.
+    /// It completed, or there was none. After [`Operation::Probe`], it states that the engine cannot make a probe.
     Done,
     /// A round or a step failed, or a probe could not begin.
     Failed(Reason),
@@ -356,7 +356,7 @@ impl Sequence {
             Outcome::Probed(probe) => Some(probe),
             Outcome::Done => None,
         };
-        let (origin, change) = (self.origin(&planned, run, state), Change::Step(planned.step.clone()));
+        let (origin, change) = (Origin::of_step(&planned, self.mode), Change::Step(planned.step.clone()));
         match latest.gate().permit(origin, change, planned.reason.clone(), probe) {
             // A slow disk held the probe up, so a new round must choose the same step.
             Ok(permit) if run.is_outdated(plan, now) => {
@@ -399,18 +399,14 @@ impl Sequence {
 
     /// Checks that the plan is recent and that there is no alarm.
     fn check_plan(&self, planned: &PlannedStep, run: &Run, latest: Published<'_>) -> Result<(), Reason> {
-        let Published { now, state, plan, conditions, .. } = latest;
+        let Published { now, plan, conditions, .. } = latest;
         if run.is_outdated(plan, now) {
             return Err(Reason::Outdated { age: now.since(plan.at) });
         }
         match conditions.alarm() {
-            Some(alarm) if self.origin(planned, run, state).requires(Check::Alarm) => Err(alarm),
+            Some(alarm) if Origin::of_step(planned, self.mode).requires(Check::Alarm) => Err(alarm),
             _ => Ok(()),
         }
-    }
-
-    fn origin(&self, planned: &PlannedStep, run: &Run, state: &State) -> Origin {
-        Origin::of_step(planned, self.mode, state, run.superseded.as_ref())
     }
 
     /// Continues with a step that has passed every check.

@@ -20,8 +20,8 @@ use crate::core::input::evidence::{Evidence, witnesses};
 use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use crate::core::input::settings::Settings;
 use crate::core::reconcile::faulty_leader;
-use crate::core::safety::limits;
 use crate::core::safety::probe::Probe;
+use crate::core::safety::{limits, voter_count};
 use crate::core::update::{progress, returning};
 use crate::model::{
     Action, Capabilities, CapacityConfig, ChosenModes, ClusterError, ClusterView, Config, Finding,
@@ -82,14 +82,12 @@ pub struct Run {
     next_reconcile: Time,
     last_probe: Time,
     stop_holds: StopHolds,
-    /// When the demotion of each unhealthy server was counted against the removal budget.
-    budget_charges: BTreeMap<ServerId, Time>,
     /// `None` if the mode `fast_repair` is off.
     wake: Option<Wake>,
     /// Whether the engine and the configuration of the last round let a failed voter's vote move before its removal.
     moves_votes: bool,
-    /// See [`Evidence::superseded`].
-    pub(super) superseded: Option<ServerId>,
+    /// See [`Evidence::settled_voters`].
+    settled_voters: Option<usize>,
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
     ledger_stored_at: Time,
@@ -164,10 +162,9 @@ impl Run {
             next_reconcile: now + reconcile,
             last_probe: now,
             stop_holds: StopHolds::default(),
-            budget_charges: BTreeMap::new(),
             wake: None,
             moves_votes: false,
-            superseded: None,
+            settled_voters: None,
             may_write: false,
             ledger_stored_at: Time::ZERO,
             has_unstored_promise: false,
@@ -426,6 +423,9 @@ impl Run {
     pub fn decided(&mut self, round: &mut Round) {
         self.memory = round.take_history();
         self.promoter_memory = round.state.promoter_memory().entries;
+        if round.state.configuration_committed {
+            self.settled_voters = Some(voter_count::settled(&round.state, self.settled_voters));
+        }
     }
 
     /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
@@ -482,8 +482,6 @@ impl Run {
         self.moves_votes =
             capabilities.demotion && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write = view.leads_in(self.term) && reconciliation_enabled && self.config.is_some();
-        let is_unhealthy = |id: &ServerId| self.memory.servers.get(id).is_some_and(|it| !it.healthy);
-        self.superseded.take_if(|id| !(view.configuration.is_voter(id) && is_unhealthy(id)));
         let known = self.known.clone();
         let config = self.settings();
         let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
@@ -491,11 +489,11 @@ impl Run {
             modes: self.chosen_modes,
             transfers: self.transfers.clone(),
             promoter_memory: self.promoter_memory.clone(),
-            superseded: self.superseded.clone(),
+            settled_voters: self.settled_voters,
             ..evidence
         };
         self.roster.inform(&view.configuration, &mut evidence);
-        self.listings.inform(&view.configuration, &self.roster, requested_at, &mut evidence);
+        self.inform_of_listings(&view.configuration, requested_at, &mut evidence);
         self.recovered_as = recovered_as(&view.configuration);
         let members =
             view.configuration.servers().iter().map(|it| &it.id).filter(|_| config.health.witnesses > 0);
@@ -564,14 +562,6 @@ impl Run {
     /// Records an applied step.
     pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
         self.is_transferring = false;
-        match step {
-            Step::Demote { id } if self.history().servers.get(id).is_some_and(|history| !history.healthy) => {
-                self.refund_budget(id);
-                self.budget_charges.insert(id.clone(), details.at);
-            }
-            Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund_budget(id),
-            _ => {}
-        }
         // The reason for a swap is about the incoming server, and the tombstone about the outgoing one.
         let cause = match step {
             Step::Swap { out, .. } => &self
@@ -582,16 +572,13 @@ impl Run {
             _ => details.why,
         };
         self.memory.performed(step, &Performed { why: cause, ..*details });
-        match (step, details.why) {
-            (Step::Promote { .. }, Reason::Replaces { server, .. }) => self.superseded = Some(server.clone()),
-            (Step::Remove { id, .. }, _) => self.give_up_vote_of(id),
-            _ => {}
+        if let Step::Remove { id, .. } = step {
+            self.give_up_vote_of(id);
         }
     }
 
     /// Records a requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
-        self.refund_budget(id);
         self.history_mut().removed(id, was_voter, details);
         self.give_up_vote_of(id);
     }
@@ -601,17 +588,6 @@ impl Run {
         if self.roster.0.get(id).is_some_and(|it| it.is_demoted) && !self.history().was_unresponsive(id) {
             self.history_mut().lower_stable_size(1);
         }
-    }
-
-    /// Removes the server's earlier demotion from the removal budget, so that the server is not counted twice.
-    fn refund_budget(&mut self, id: &ServerId) {
-        let removals = &mut self.memory.removals;
-        if let Some(at) =
-            self.budget_charges.remove(id).and_then(|at| removals.iter().position(|it| *it == at))
-        {
-            removals.remove(at);
-        }
-        self.budget_charges.retain(|_, at| removals.contains(at));
     }
 
     /// Records a failed step and starts its cool-down, unless the error only reports a leadership or configuration

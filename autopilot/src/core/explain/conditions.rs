@@ -114,6 +114,20 @@ impl Conditions {
     }
 }
 
+/// Describes the conflict if an idle server would fail its health check between two heartbeats.
+#[cfg(feature = "tokio")]
+pub(crate) fn heartbeat_conflict(heartbeat_interval: Duration, config: &Config) -> Option<String> {
+    (heartbeat_interval > config.last_contact_threshold).then(|| {
+        format!(
+            "heartbeat_interval ({}) is above last_contact_threshold ({}), so running servers count as unhealthy, and failed \
+             voters may not be replaced; set last_contact_threshold to {} or more",
+            short(heartbeat_interval),
+            short(config.last_contact_threshold),
+            short(heartbeat_interval.saturating_mul(2)),
+        )
+    })
+}
+
 /// Reports the ineligible servers that keep their votes, unless a replacement is on its way.
 fn too_few_eligible(state: &State, plan: &Plan) -> Option<Finding> {
     let kept = || plan.decisions.iter().filter(|it| matches!(it.reason, Reason::TooFewEligible { .. }));

@@ -50,9 +50,9 @@ pub struct Evidence {
     /// The dead voters whose grace period had passed when a successor's promotion was decided.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) succeeded: BTreeSet<ServerId>,
-    /// The failed voter in whose place a server has just been promoted, because there could be no swap.
+    /// The previous round's number of voters, without one that was promoted in place of a failed voter.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) superseded: Option<ServerId>,
+    pub(crate) settled_voters: Option<usize>,
     /// The non-voters that lost their vote while they were down, and have not been stable since.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) demoted: BTreeSet<ServerId>,

@@ -13,8 +13,7 @@
 //! 3. The remaining steps of drains: a leadership transfer, and then the demotion.
 //! 4. Promotions, in the promoter's order. Without `removal.swap` and with an odd number of voters, one unhealthy voter is demoted
 //!    first. So is an ineligible voter that the last promotion replaced, if the promoter asks for more voters.
-//! 5. Demotions, in the promoter's order. For each promotion that is refused, one demotion waits (`awaits-promotion`), unless it
-//!    demotes an unhealthy voter and lowers the quorum.
+//! 5. Demotions, in the promoter's order. For each promotion that is refused, one demotion waits (`awaits-promotion`).
 //! 6. A leadership transfer that the promoter requests, unless the target is flapping; or one that lets the next leader demote
 //!    this one, or that replaces an ineligible leader.
 //! 7. Demotions of failed voters that have no replacement.

@@ -85,12 +85,17 @@ pub(crate) fn plan(
     for Candidate { server, action, result } in candidates {
         assessed.push(Assessed { server, action, status: blockers.assess(action, result) });
     }
-    let chosen = choose(inputs, state, &assessed);
+    let chosen = choose(inputs, evidence, state, &assessed);
     // The gate asserts this again with a probe, but a dry run or a replay never gets there.
     if let Some((_, planned)) = &chosen {
         let gate =
             Gate { now: inputs.now, state, overrides: inputs.overrides(), round: Some((inputs, evidence)) };
-        gate.assert_kept(blockers.origin(planned), &Change::Step(planned.step.clone()), None);
+        gate.assert_kept(
+            blockers.origin(planned),
+            &Change::Step(planned.step.clone()),
+            &planned.reason,
+            None,
+        );
     }
     Plan {
         at: inputs.now,
@@ -102,7 +107,12 @@ pub(crate) fn plan(
 }
 
 /// Returns the step to take, and its position.
-fn choose(inputs: &Inputs, state: &State, assessed: &[Assessed]) -> Option<(usize, PlannedStep)> {
+fn choose(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    state: &State,
+    assessed: &[Assessed],
+) -> Option<(usize, PlannedStep)> {
     let is_degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
     let mut retry = None;
     for (at, candidate) in assessed.iter().enumerate() {
@@ -110,7 +120,7 @@ fn choose(inputs: &Inputs, state: &State, assessed: &[Assessed]) -> Option<(usiz
             Status::Ready(planned) => return Some((at, planned.clone())),
             // A cool-down only serves to give other steps a turn. If there is none, it must not delay a replacement.
             Status::CoolingDown(planned, _)
-                if is_degraded && limits::is_replacement(state, &planned.step) =>
+                if is_degraded && limits::is_replacement(state, evidence, &planned.step) =>
             {
                 retry = Some((at, planned.clone()));
             }
@@ -181,7 +191,12 @@ struct Blockers<'a> {
 
 impl Blockers<'_> {
     fn origin(&self, planned: &PlannedStep) -> Origin {
-        Origin::of_step(planned, self.inputs.mode, self.state, self.evidence.superseded.as_ref())
+        match Origin::of_step(planned, self.inputs.mode) {
+            Origin::Automatic if limits::is_replacement(self.state, self.evidence, &planned.step) => {
+                Origin::Replacement
+            }
+            origin => origin,
+        }
     }
 
     fn assess(&self, action: Action, result: Result<(Step, Reason), Reason>) -> Status {

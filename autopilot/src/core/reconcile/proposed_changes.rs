@@ -164,7 +164,7 @@ impl ProposalRules<'_> {
             removal::check_witnesses(self.inputs, config, server)?;
             let origin = Origin::Automatic.or_replacement(server, state, self.safety.evidence);
             origin.check(Check::RateLimits, || {
-                limits::check_demotion_rate(self.inputs, config, state, server)
+                limits::check_demotion_rate(self.inputs, self.safety.evidence, config, state, server)
             })?;
         }
         Ok(Step::Demote { id: server.id.clone() })
@@ -249,15 +249,13 @@ fn defer_paired_demotions(
     demotions: &mut [Candidate],
 ) {
     let state = input.state;
-    // Demoting an unhealthy voter need not wait if it lowers the quorum. Without `removal.swap`, it precedes the
-    // promotions anyway.
-    let unhealthy_voters_wait = input.config.removal.swap && state.voters.len() % 2 == 1;
     // A server that is proposed twice is still only one missing voter.
     let mut seen = BTreeSet::new();
     let mut blocked = promotions.iter().filter(|it| seen.insert(&it.server) && is_blocked(inputs, state, it));
     for demotion in demotions.iter_mut().rev() {
+        // Without `removal.swap`, the demotion of an unhealthy voter precedes the promotions.
         if demotion.is_allowed(Action::Demote)
-            && (state.servers[&demotion.server].health.healthy || unhealthy_voters_wait)
+            && (state.servers[&demotion.server].health.healthy || input.config.removal.swap)
             && let Some(promotion) = blocked.next()
         {
             demotion.result = Err(Reason::AwaitsPromotion { server: promotion.server.clone() });

@@ -147,8 +147,8 @@ impl<'a> RemovalRules<'a> {
         promoter: &mut GuardedPromoter<'_>,
     ) -> Result<(), Reason> {
         self.check_permitted(voter, Origin::Automatic, promoter)?;
-        limits::min_quorum(self.input.config, remaining)?;
-        self.check_floor(remaining, promoter)?;
+        self.safety.check_min_quorum(voter, remaining)?;
+        self.check_floor(voter, remaining, promoter)?;
         check_witnesses(self.inputs, self.input.config, voter)
     }
 
@@ -174,14 +174,24 @@ impl<'a> RemovalRules<'a> {
         check_not_replicating(self.inputs, server)?;
         self.safety.check_removal(server)?;
         if server.is_voter() {
-            origin.check(Check::Floor, || self.check_floor(state.voters.len() - 1, promoter))?;
+            origin.check(Check::Floor, || self.check_floor(server, state.voters.len() - 1, promoter))?;
         }
         self.check_dead(server, origin, promoter)?;
         let origin = origin.or_replacement(server, state, self.safety.evidence);
-        origin.check(Check::RateLimits, || limits::check_removal_rate(self.inputs, config, state, server))
+        origin.check(Check::RateLimits, || {
+            limits::check_removal_rate(self.inputs, self.safety.evidence, config, state, server)
+        })
     }
 
-    fn check_floor(&self, remaining: usize, promoter: &mut GuardedPromoter<'_>) -> Result<(), Reason> {
+    fn check_floor(
+        &self,
+        voter: &ServerState,
+        remaining: usize,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        if self.safety.is_paid_for(voter, remaining) {
+            return Ok(());
+        }
         let (config, state) = (self.safety.config, self.input.state);
         VoterCount::new(config, state, promoter.required_voters()).check_floor(
             self.inputs,
@@ -256,7 +266,9 @@ impl<'a> RemovalRules<'a> {
             return Err(Reason::StillAnswers { last_contact: time_since_contact });
         }
         // Its grace period was over when its successor was promoted, so a new leader does not start it again.
-        if safety.evidence.succeeded.contains(&server.id) && limits::is_replaced(input.state, server) {
+        if safety.evidence.succeeded.contains(&server.id)
+            && limits::is_replaced(input.state, safety.evidence, server)
+        {
             return Ok(());
         }
         let dead_since = match inputs.history().servers.get(&server.id) {

@@ -166,6 +166,7 @@ impl Handler<'_, '_> {
             if response.safe
                 && (may_vote || inputs.known.has_incarnation(id))
                 && let Some(probe) = self.probe(&Purpose::Stop(id.clone()))?
+                && !probe.is_impossible
             {
                 response = probe.safe_to_stop(state, &overrides, id, now);
                 if probe.wrote_noop() {

@@ -163,7 +163,7 @@ impl<'a> Handler<'a, '_> {
         self.progress.advice.clone().map_or_else(|| self.wait(Operation::Ask(question)), Ok)
     }
 
-    /// Returns `None` if the probe could show nothing.
+    /// Returns `None` if the driver has skipped the probe.
     pub(super) fn probe(&mut self, purpose: &Purpose) -> Flow<Option<Probe>> {
         let index = self.leader.state.configuration_index;
         match self.progress.probes.iter().find(|(asked, on, _)| asked == purpose && *on == index) {
@@ -226,7 +226,11 @@ impl<'a> Handler<'a, '_> {
         let Leader { now, inputs, state, .. } = *self.leader;
         let is_leader = *id == inputs.view.id;
         let probe = self.progress.probes.last().and_then(|(_, _, probe)| probe.as_ref());
-        let confirmed = state.voters.iter().filter(|id| probe.is_some_and(|it| it.has_persisted(id))).count();
+        let confirmed = state
+            .voters
+            .iter()
+            .filter(|id| probe.is_some_and(|it| !it.is_impossible && it.has_persisted(id)))
+            .count();
         // The removal may be what lets the cluster commit again, and the leader would step down while it waits.
         let may_restore_quorum = !is_leader && state.voters.contains(id) && confirmed < state.quorum;
         if may_restore_quorum || self.progress.is_tombstone_stored.is_some() {

@@ -117,8 +117,9 @@ impl RequestSequence {
             (_, Outcome::Advised(advice)) => self.progress.advice = Some(advice),
             (Operation::Probe(purpose), outcome) => {
                 let probe = if let Outcome::Probed(probe) = outcome { Some(probe) } else { None };
+                let result = probe.as_ref().filter(|it| !it.is_impossible);
                 self.progress.is_refuted =
-                    purpose.check(leader.state, leader.overrides, probe.as_ref(), now).is_err();
+                    purpose.check(leader.state, leader.overrides, result, now).is_err();
                 // If a slow disk has held a confirmation up, a new round must lead to the same decision.
                 self.progress.is_observed = match &purpose {
                     // The hold needs the generation that has responded, and the last round may have an earlier one.

@@ -4,12 +4,10 @@
 //! The quorum is not in it, because [the gate](super::gate) checks that. A change that is forced skips the gate, but a step
 //! that makes room for it does not.
 
-use raft_types::ServerId;
-
 use super::limits;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Mode;
-use crate::model::{Config, PlannedStep, Reason, ServerState, State, Step};
+use crate::model::{PlannedStep, Reason, ServerState, State, Step};
 
 /// Why a change is made, or a promise given: a row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,11 +16,9 @@ pub(crate) enum Origin {
     Automatic,
     /// An automatic step that replaces an unhealthy or lost voter, or removes a server that has been replaced.
     Replacement,
-    /// The last step for a voter whose replacement already votes. This row applies in addition to the step's own.
-    Replaced,
     /// The demotion of a voter that is down, while its grace period keeps it a member.
     DownVoter,
-    /// The demotion of a voter that runs but does not work.
+    /// The demotion of a voter that responds but does not work.
     HungVoter,
     /// An automatic transfer away from a leader that cannot persist or serve.
     FaultyLeader,
@@ -79,8 +75,6 @@ enum Applies {
     Yes,
     /// A delay would prolong the lower failure tolerance.
     Urgent,
-    /// As many voters remain as before the replacement.
-    SameSize,
     /// A vote can be given back.
     Undoable,
     /// The check limits removals, and this server stays a member.
@@ -117,7 +111,6 @@ impl Origin {
             //                       Ledger      Pause       Alarm   MinQuorum  Floor    RateLimits GracePeriod OtherCopy
             Self::Automatic      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Yes,        Yes],
             Self::Replacement    => [Yes,        Yes,        Yes,    Yes,       Yes,     Urgent,    Yes,        Yes],
-            Self::Replaced       => [Yes,        Yes,        Yes,    SameSize,  Yes,     Urgent,    Yes,        Yes],
             Self::DownVoter      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Undoable,   Stays],
             Self::HungVoter      => [Yes,        Yes,        Yes,    Yes,       Stays,   Yes,       Undoable,   Stays],
             Self::FaultyLeader   => [Unreadable, LikeACrash, Yes,    NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
@@ -149,38 +142,19 @@ impl Origin {
         if self.requires(check) { run() } else { Ok(()) }
     }
 
-    /// Returns the row of a step that a round has chosen. For `superseded`, see [`Evidence::superseded`].
-    pub(crate) fn of_step(
-        planned: &PlannedStep,
-        mode: Mode,
-        state: &State,
-        superseded: Option<&ServerId>,
-    ) -> Self {
+    /// Returns the row of a step that a round has chosen. For the rate limits, it may yet be a replacement.
+    pub(crate) fn of_step(planned: &PlannedStep, mode: Mode) -> Self {
         match (&planned.step, &planned.reason) {
             (Step::Remove { .. }, _) if mode == Mode::Prune => Self::Cleanup,
             (_, Reason::LeaderUnhealthy { .. }) => Self::FaultyLeader,
-            (Step::Demote { id }, _) if superseded == Some(id) => Self::Replacement,
-            (step, _) if limits::is_replacement(state, step) => Self::Replacement,
             _ => Self::Automatic,
         }
-    }
-
-    /// Returns the row that applies to the loss of this vote, whatever causes it.
-    pub(crate) fn of_vote_loss(
-        voter: &ServerState,
-        config: &Config,
-        state: &State,
-        evidence: &Evidence,
-    ) -> Self {
-        let is_replaced =
-            limits::is_replaced(state, voter) || evidence.superseded.as_ref() == Some(&voter.id);
-        if is_replaced && config.removal.swap { Self::Replaced } else { Self::Automatic }
     }
 
     /// Returns the row for the rate limits on a server that loses its vote or its membership.
     pub(crate) fn or_replacement(self, server: &ServerState, state: &State, evidence: &Evidence) -> Self {
         let is_replaced = if server.is_voter() {
-            limits::is_replaced(state, server)
+            limits::is_replaced(state, evidence, server)
         } else {
             evidence.is_replaced(&server.id)
         };

@@ -8,7 +8,8 @@
 //!   Otherwise they could not be replaced;
 //! * broken links neither make a new vote lower the failure tolerance, nor the loss of a vote end the quorum;
 //! * the leader is never demoted, and the module `removal` ensures that it is never removed;
-//! * no demotion or removal leaves fewer than `min_quorum` voters, unless the `checklist` exempts it;
+//! * no demotion or removal leaves fewer than `min_quorum` voters, unless a promotion has paid for it, or the `checklist`
+//!   exempts it;
 //! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
 //!   or is needed after rejoining (see `returning`);
 //! * a voter is swapped with a non-voter in one step only if the Raft implementation applies both changes atomically;
@@ -21,7 +22,7 @@ use raft_types::Time;
 
 use super::checklist::{Check, Origin};
 use super::tolerance::VoterSet;
-use super::{limits, listed};
+use super::{limits, listed, voter_count};
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
@@ -135,7 +136,7 @@ impl<'a> Safety<'a> {
         if !server.is_voter() {
             return self.quorum_before();
         }
-        self.check_vote_loss(Origin::of_vote_loss(server, self.config, self.state, self.evidence), server)
+        self.check_vote_loss(Origin::Automatic, server)
     }
 
     /// Checks that the member takes no state with it that an operator may yet choose. Changes are made one at a time, so of
@@ -232,7 +233,20 @@ impl<'a> Safety<'a> {
 
     fn check_vote_loss(&self, origin: Origin, server: &ServerState) -> Result<(), Reason> {
         self.check_quorum_without(server)?;
-        origin.check(Check::MinQuorum, || limits::min_quorum(self.config, self.voters.saturating_sub(1)))
+        origin.check(Check::MinQuorum, || self.check_min_quorum(server, self.voters.saturating_sub(1)))
+    }
+
+    /// Checks that `remaining` voters are enough once this one has lost its vote.
+    pub(crate) fn check_min_quorum(&self, voter: &ServerState, remaining: usize) -> Result<(), Reason> {
+        if self.is_paid_for(voter, remaining) { Ok(()) } else { limits::min_quorum(self.config, remaining) }
+    }
+
+    /// Returns whether the voter has failed, and as many voters remain without it as before its replacement was promoted.
+    /// No minimum applies then, as for a swap.
+    pub(crate) fn is_paid_for(&self, voter: &ServerState, remaining: usize) -> bool {
+        self.config.removal.swap
+            && !voter.health.healthy
+            && remaining >= voter_count::settled(self.state, self.evidence.settled_voters)
     }
 
     /// Checks that there is a connected quorum both with this voter and without it.
@@ -292,8 +306,9 @@ impl<'a> Safety<'a> {
 
 /// Returns why, and for how long, the healthy server must still wait before it counts as stable and can be promoted.
 pub(crate) fn stabilization_wait(config: &Config, server: &ServerState, now: Time) -> Reason {
-    if let Some(until) = server.flapping_until.filter(|until| *until > now && server.stable_at >= *until) {
-        return Reason::Flapping { left: until.since(now), count: server.flaps };
+    let is_delayed = server.stable_at > server.health.stable_since + config.server_stabilization_time;
+    if server.flapping_until.is_some_and(|until| until > now && (is_delayed || server.stable_at >= until)) {
+        return Reason::Flapping { left: server.stable_at.since(now), count: server.flaps };
     }
     Reason::Probation { left: server.stable_at.since(now), required: config.server_stabilization_time }
 }

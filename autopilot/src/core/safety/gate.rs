@@ -100,8 +100,14 @@ impl Gate<'_> {
             (Some((_, evidence)), Some(id)) => listed::with_holds(self.overrides, evidence, self.state, id),
             _ => Cow::Borrowed(self.overrides),
         };
-        Purpose::of(origin, &change).check(self.state, &overrides, probe, self.now)?;
-        self.assert_kept(origin, &change, probe);
+        let purpose = Purpose::of(origin, &change);
+        // Our drivers pass a probe even if it shows nothing. A user's own driver has no other way to say so than to omit it.
+        if probe.is_none() && purpose.needs_probe(self.state) && self.round.is_some() {
+            return Err(Reason::Unproven { servers: self.state.voters.clone() });
+        }
+        let probe = probe.filter(|it| !it.is_impossible);
+        purpose.check(self.state, &overrides, probe, self.now)?;
+        self.assert_kept(origin, &change, &reason, probe);
         Ok(Permit { change, reason, index: self.state.configuration_index })
     }
 

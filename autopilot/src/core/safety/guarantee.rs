@@ -6,15 +6,23 @@ use super::checklist::{Check, Origin};
 use super::gate::Gate;
 use super::probe::Probe;
 use crate::core::input::contact::Contact;
-use crate::model::{Change, NodeStatus};
+use crate::core::input::inputs::Inputs;
+use crate::core::input::settings::Settings;
+use crate::model::{Change, NodeStatus, Reason, ServerState, VoterFloor};
 
 impl Gate<'_> {
     /// Panics if the change would break the guarantee or its row of the checklist.
-    pub(crate) fn assert_kept(&self, origin: Origin, change: &Change, probe: Option<&Probe>) {
+    pub(crate) fn assert_kept(
+        &self,
+        origin: Origin,
+        change: &Change,
+        reason: &Reason,
+        probe: Option<&Probe>,
+    ) {
         if !cfg!(debug_assertions) {
             return;
         }
-        let Some((inputs, evidence)) = self.round else { return };
+        let Some((inputs, _)) = self.round else { return };
         let (Self { now, state, overrides, .. }, view) = (*self, &inputs.view);
         assert!(view.is_leader && view.term == inputs.term, "{change}: only this term's leader decides");
         let is_settled = view.configuration_committed && !view.configuration.is_joint();
@@ -72,15 +80,41 @@ impl Gate<'_> {
             );
         }
 
-        if let (Some(voter), None, Some(config)) = (lost, promoted, &inputs.config) {
-            let is_limited = origin.requires(Check::MinQuorum)
-                && Origin::of_vote_loss(&state.servers[voter], config, state, evidence)
-                    .requires(Check::MinQuorum);
-            assert!(
-                !is_limited || after.len() >= config.min_quorum,
-                "{change}: it leaves fewer voters than min_quorum"
-            );
+        if let (Some(voter), None) = (lost, promoted) {
+            self.assert_minimums(origin, change, reason, &state.servers[voter]);
         }
+    }
+
+    /// Panics if the voter's demotion or removal leaves too few. One promotion pays for one failed voter.
+    fn assert_minimums(&self, origin: Origin, change: &Change, reason: &Reason, voter: &ServerState) {
+        let Some((Inputs { config: Some(config), .. }, evidence)) = self.round else { return };
+        let remaining = self.state.voters.len() - 1;
+        let before_promotion = evidence.settled_voters.or(self.state.stable_size);
+        if !voter.health.healthy && before_promotion.is_some_and(|voters| remaining >= voters) {
+            return;
+        }
+        assert!(
+            !origin.requires(Check::MinQuorum) || remaining >= config.min_quorum,
+            "{change}: it leaves fewer voters than min_quorum"
+        );
+        // A drain or the promoter may shrink the cluster on purpose, and a server that has left will not return.
+        let is_for_silence = voter.is_down()
+            && !voter.has_left()
+            && matches!(
+                reason,
+                Reason::Down { .. } | Reason::Hung { .. } | Reason::Failed { .. } | Reason::Stale
+            );
+        let size = self.state.stable_size.unwrap_or(0);
+        let floor = match Settings::new(Some(config), evidence.modes).voter_floor {
+            _ if config.removal.only_when_replaced => size,
+            VoterFloor::MinQuorum => 0,
+            VoterFloor::Three => size.min(3),
+            VoterFloor::StableSize => size.saturating_sub(1) | 1,
+        };
+        assert!(
+            !(origin.requires(Check::Floor) && is_for_silence) || remaining >= floor,
+            "{change}: it leaves fewer voters than the floor"
+        );
     }
 }
 

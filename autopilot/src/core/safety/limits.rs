@@ -1,18 +1,19 @@
 //! Enforces the minimum number of voters, and the rate limits on membership changes.
 //!
-//! `min_quorum` applies to every automatic demotion and removal of a voter that has not been replaced.
-//!
 //! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Steps that
 //! replace an unhealthy or lost voter or an unhealthy leader are exempt from all three.
 //!
-//! Demoting an unhealthy voter outside a swap counts as its removal. For the cool-down, voters that have failed together count
-//! as one. Exempt steps still count: with the budget spent, a dead voter is replaced and removed, but a dead non-voter waits until
+//! Demoting an unhealthy voter outside a swap must pass the limits of the removal that may follow. For the cool-down, voters that
+//! have failed together count as one. A demoted server occupies the budget only while it is down, so its return costs nothing.
+//!
+//! Exempt removals still count: with the budget spent, a dead voter is replaced and removed, but a dead non-voter waits until
 //! another server has joined in its place. The budget also exempts the only unhealthy one of an even number of stable voters.
 
 use std::time::Duration;
 
 use raft_types::Time;
 
+use super::voter_count;
 use crate::core::input::contact::HUNG_AFTER;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
@@ -31,10 +32,11 @@ pub(crate) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
 }
 
 /// Returns whether the server is an unhealthy voter whose replacement already votes.
-pub(crate) fn is_replaced(state: &State, server: &ServerState) -> bool {
+pub(crate) fn is_replaced(state: &State, evidence: &Evidence, server: &ServerState) -> bool {
+    let settled = voter_count::settled(state, evidence.settled_voters);
     server.is_voter()
         && !server.health.healthy
-        && state.stable_size.is_some_and(|size| state.voters.len() > size)
+        && state.voters.len() > settled.min(state.stable_size.unwrap_or(usize::MAX))
 }
 
 /// Returns whether the stable size is even and this is the only unhealthy voter, as when its replacement was promoted
@@ -45,7 +47,7 @@ fn is_surplus(state: &State, server: &ServerState) -> bool {
 }
 
 /// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.
-pub(crate) fn is_replacement(state: &State, step: &Step) -> bool {
+pub(crate) fn is_replacement(state: &State, evidence: &Evidence, step: &Step) -> bool {
     let unhealthy = |id| state.server(id).is_some_and(|server| !server.health.healthy);
     match step {
         Step::Swap { out, .. } => unhealthy(out),
@@ -53,7 +55,7 @@ pub(crate) fn is_replacement(state: &State, step: &Step) -> bool {
             state.healthy_voters_count() < state.voters.len().max(state.stable_size.unwrap_or(0))
         }
         Step::Demote { id } | Step::Remove { id, .. } => {
-            state.server(id).is_some_and(|it| is_replaced(state, it))
+            state.server(id).is_some_and(|it| is_replaced(state, evidence, it))
         }
         Step::Transfer { .. } => state.leader.as_ref().is_some_and(unhealthy),
     }
@@ -84,9 +86,21 @@ pub(crate) fn check_transfer_rate(config: &Settings, evidence: &Evidence, now: T
     left.map_or(Ok(()), |left| Err(Reason::RateLimit { left, max, window }))
 }
 
+/// Returns the times that count against the removal budget, oldest first: the removals, and the failures of the demoted
+/// voters whose removal is still to come.
+fn budget_charges(inputs: &Inputs, evidence: &Evidence, state: &State) -> Vec<Time> {
+    let mut times = inputs.history().removals.clone();
+    for id in &evidence.demoted {
+        times.extend(state.server(id).filter(|it| it.is_down()).map(|it| it.health.stable_since));
+    }
+    times.sort_unstable();
+    times
+}
+
 /// Checks the budget and cool-down for removing a server or demoting it as unhealthy.
 pub(crate) fn check_removal_rate(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Config,
     state: &State,
     server: &ServerState,
@@ -95,7 +109,7 @@ pub(crate) fn check_removal_rate(
     let policy = &config.removal;
     let history = inputs.history();
     let now = inputs.now;
-    if let Some(left) = wait_time(&history.removals, policy.budget, policy.window, now)
+    if let Some(left) = wait_time(&budget_charges(inputs, evidence, state), policy.budget, policy.window, now)
         && !is_surplus(state, server)
     {
         return Err(Reason::RemovalBudget { left, max: policy.budget, window: policy.window });
@@ -108,12 +122,19 @@ pub(crate) fn check_removal_rate(
 }
 
 /// Checks that the budget has room for one more removal after `earlier` ones, or else for as many as it ever has.
-pub(crate) fn check_budget_after(inputs: &Inputs, config: &Config, earlier: usize) -> Result<(), Reason> {
+pub(crate) fn check_budget_after(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    config: &Config,
+    state: &State,
+    earlier: usize,
+) -> Result<(), Reason> {
     let (max, window) = (config.removal.budget, config.removal.window);
     if max == 0 || earlier == 0 {
         return Ok(());
     }
-    let left = wait_time(&inputs.history().removals, max.saturating_sub(earlier).max(1), window, inputs.now);
+    let charges = budget_charges(inputs, evidence, state);
+    let left = wait_time(&charges, max.saturating_sub(earlier).max(1), window, inputs.now);
     left.map_or(Ok(()), |left| Err(Reason::RemovalBudget { left, max, window }))
 }
 
@@ -121,6 +142,7 @@ pub(crate) fn check_budget_after(inputs: &Inputs, config: &Config, earlier: usiz
 /// for the cool-down, because the first demotion may gain nothing without the second.
 pub(crate) fn check_demotion_rate(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Config,
     state: &State,
     voter: &ServerState,
@@ -132,7 +154,7 @@ pub(crate) fn check_demotion_rate(
     let is_inherited = previous.is_some_and(|it| it.since <= state.first_state_at);
     let failed_before = failed_at.is_some() && failed_at <= history.voter_removed_at;
     let failed_together = config.removal.swap && (failed_before || is_inherited);
-    match check_removal_rate(inputs, config, state, voter) {
+    match check_removal_rate(inputs, evidence, config, state, voter) {
         Err(Reason::RemovalCoolDown { .. }) if failed_together => Ok(()),
         result => result,
     }

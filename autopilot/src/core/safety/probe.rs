@@ -53,6 +53,8 @@ pub struct Probe {
     lost_leadership: bool,
     /// Whether a server that is reported as having left may be removed while it runs, as in hashicorp/raft-autopilot.
     pub(crate) trusts_leaves: bool,
+    /// Whether it has ended without a result, because the engine writes no no-op and stalls are not detected.
+    pub(crate) is_impossible: bool,
 }
 
 impl Probe {
@@ -76,6 +78,7 @@ impl Probe {
             joint: view.configuration.is_joint(),
             lost_leadership: !view.is_leader,
             trusts_leaves: false,
+            is_impossible: false,
         }
     }
 

@@ -60,8 +60,15 @@ impl Probing {
     }
 
     /// Returns whether the result counts. Without a no-op, a probe shows only a stall.
-    pub(crate) fn is_meaningful(&self) -> bool {
+    fn is_meaningful(&self) -> bool {
         self.detects_stalls || self.probe.wrote_noop()
+    }
+
+    /// Returns the finished probe.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn finish(mut self) -> Probe {
+        self.probe.is_impossible = !self.is_meaningful();
+        self.probe
     }
 
     /// Returns how long to wait before the next poll.

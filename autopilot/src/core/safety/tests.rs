@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use super::checklist::Origin;
 use super::checks::Safety;
+use super::gate::Gate;
 use super::probe::Probe;
 use super::voter_count::fewest_as_tolerant;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::settings::Settings;
-use crate::model::{MemberReport, RaftState, Reason, ServerState};
+use crate::model::{Change, MemberReport, RaftState, Reason, ServerState};
 use crate::promoter::StablePromoter;
 use crate::testing::Situation;
 
@@ -72,8 +74,7 @@ fn promotion_is_refused_for_its_own_broken_link_if_that_lowers_the_tolerance() {
 #[cfg(debug_assertions)]
 fn change_that_breaks_the_guarantee_panics() {
     use super::checklist::Origin::{AddServer, Automatic, Eviction, Leave, RemoveServer, Transfer};
-    use super::gate::Gate;
-    use crate::model::{Change, Step};
+    use crate::model::Step;
 
     let minimal = || three().config(|it| it.min_quorum = 3);
     let demote = || Change::Step(Step::Demote { id: "n3".into() });
@@ -109,10 +110,51 @@ fn change_that_breaks_the_guarantee_panics() {
         probe.observe(inputs.now, &view);
         let round = Some((inputs, &Evidence::default()));
         let gate = Gate { now: inputs.now, state, overrides: inputs.overrides(), round };
-        let assert = std::panic::AssertUnwindSafe(|| gate.assert_kept(origin, &change, Some(&probe)));
+        let assert = std::panic::AssertUnwindSafe(|| {
+            gate.assert_kept(origin, &change, &Reason::Requested, Some(&probe))
+        });
         let message = std::panic::catch_unwind(assert).err().map(|it| *it.downcast::<String>().unwrap());
         assert_eq!(message, expected.map(|text| format!("{change}: {text}")));
     }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn second_demotion_for_one_promotion_panics() {
+    use crate::model::Step;
+
+    let five = three().voter("n4").voter("n5").failed("n4").failed("n5");
+    let five = five.with(|it| (it.memory.stable_size, it.memory.voters) = (Some(5), 5));
+    let (change, reason) =
+        (Change::Step(Step::Demote { id: "n5".into() }), Reason::Down { before: 0, after: 0 });
+    for (min_quorum, voters_before, expected) in
+        [(5, 4, None), (5, 5, Some("min_quorum")), (0, 5, Some("the floor"))]
+    {
+        let situation =
+            five.clone().config(|it| (it.min_quorum, it.removal.only_when_replaced) = (min_quorum, true));
+        let (inputs, state) = (&situation.inputs, &situation.state(&StablePromoter));
+        let evidence = &Evidence { settled_voters: Some(voters_before), ..Evidence::default() };
+        let gate =
+            Gate { now: inputs.now, state, overrides: inputs.overrides(), round: Some((inputs, evidence)) };
+        let assert =
+            std::panic::AssertUnwindSafe(|| gate.assert_kept(Origin::Automatic, &change, &reason, None));
+        let message = std::panic::catch_unwind(assert).err().map(|it| *it.downcast::<String>().unwrap());
+        assert_eq!(message, expected.map(|text| format!("{change}: it leaves fewer voters than {text}")));
+    }
+}
+
+#[test]
+fn gate_refuses_a_missing_probe_unless_the_engine_cannot_make_one() {
+    let situation = three();
+    let (inputs, state) = (&situation.inputs, &situation.state(&StablePromoter));
+    let round = Some((inputs, &Evidence::default()));
+    let gate = Gate { now: inputs.now, state, overrides: inputs.overrides(), round };
+    let permit =
+        |probe| gate.permit(Origin::Transfer, Change::Transfer("n2".into()), Reason::Requested, probe);
+    assert_eq!(permit(None).unwrap_err().code(), "unproven");
+    let mut probe = Probe::begin(inputs.now, &inputs.view);
+    probe.is_impossible = true;
+    assert!(permit(Some(&probe)).is_ok());
 }
 
 #[test]

@@ -3,16 +3,19 @@
 //!
 //! The *floor* is the number of voters that the automatic removal of dead servers must leave. In the mode `stable-size`, it is the
 //! largest number of voters that were stable together. It falls when an operator, a promoter or a leaving server deliberately
-//! reduces the voters. A new leader without a ledger assumes an odd number: five, if it finds five or six voters.
+//! reduces the voters, and never by a failure. A new leader without a ledger assumes an odd number: five, if it finds five or six voters.
 //!
 //! If the promoter requires a number of voters, the floor is at most that, or `min_quorum` or three if those are more. If it
 //! requires none, an even floor is rounded down: four voters with a dead one tolerate no failure, whereas the three others alone
 //! tolerate one. There is no rounding with `removal.only_when_replaced`, or on an engine without demotions.
+//!
+//! A cluster that is already below the floor or `min_quorum` must still replace a failed voter. Where that takes a promotion and
+//! then a demotion, the promotion pays for the demotion: the voters may fall back to their [`settled`] number.
 
 use super::limits::VOTERS_KEPT;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
-use crate::model::{Config, Reason, State, VoterFloor};
+use crate::model::{Config, Reason, ServerState, State, VoterFloor};
 
 /// How many servers should vote, and who says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,11 +99,24 @@ pub(crate) fn reached(inputs: &Inputs, state: &State) -> Option<usize> {
         false => 0,
     };
     let reduced = previous.map(|size| size.saturating_sub(reduction).max(size.min(voters)));
+    // Flapping delays only promotions.
+    let is_stable = |voter: &ServerState| {
+        voter.is_stable(inputs.now) || voter.health.is_stable(state.server_stabilization_time, inputs.now)
+    };
     let mut all = state.servers.values().filter(|server| server.is_voter());
-    match voters > 0 && all.all(|voter| voter.is_stable(inputs.now)) {
+    match voters > 0 && all.all(|voter| is_stable(voter)) {
         true => Some(reduced.unwrap_or_default().max(voters)),
         false => reduced,
     }
+}
+
+/// Returns the number of voters, without one whose promotion has made it even while another voter had failed. `previous` is
+/// the result of the previous round, possibly under another leader.
+pub(crate) fn settled(state: &State, previous: Option<usize>) -> usize {
+    let voters = state.voters.len();
+    let has_failure = state.servers.values().any(|it| it.is_voter() && !it.is_undoubted_voter());
+    let has_grown = previous.or(state.stable_size).is_some_and(|previous| previous < voters);
+    if has_failure && has_grown && voters.is_multiple_of(2) { voters - 1 } else { voters }
 }
 
 /// Returns the fewest voters that tolerate as many failures as this many. Two are not reduced to one, which would

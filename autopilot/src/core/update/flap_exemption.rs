@@ -5,11 +5,12 @@
 //!
 //! * a voter is unhealthy;
 //! * the number of voters is even;
-//! * promotions can restore a lost failure tolerance; or
+//! * it is one of two standbys that would raise the failure tolerance together, or it would restore a second copy of the data; or
 //! * the standby's failure domain has two votes fewer than another.
 //!
 //! The standby still waits for the stabilization time. If the voters are all healthy, and an odd number of at least three, that
-//! time doubles with each recent failure beyond the limit. The departure of a voter (`reconcile::departure`) ignores flapping.
+//! time doubles with each recent failure beyond the limit, up to 100 s. The departure of a voter (`reconcile::departure`)
+//! ignores flapping.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +22,10 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::limits::VOTERS_KEPT;
 use crate::model::{Config, History, ServerState, State};
+
+/// After this much good health, the trouble is over. A failover loses a few seconds of it, and the wait must still end within
+/// two minutes.
+const BACKOFF_MAX: Duration = Duration::from_secs(100);
 
 /// Lets flapping standbys become stable before their flap count has decayed, if no other standby can be promoted instead.
 pub(crate) fn exempt_needed_standbys(
@@ -34,12 +39,13 @@ pub(crate) fn exempt_needed_standbys(
     if flapping().next().is_none() {
         return;
     }
-    let needed: Vec<ServerId> =
-        if needs_another_voter(state) && promotions(inputs, config, state, promoter).is_empty() {
-            flapping().map(|server| server.id.clone()).collect()
-        } else {
-            needed_to_balance_domains(state, promoter)
-        };
+    let needed: Vec<ServerId> = if needs_another_voter(inputs, config, state, promoter)
+        && promotions(inputs, config, state, promoter).is_empty()
+    {
+        flapping().map(|server| server.id.clone()).collect()
+    } else {
+        needed_to_balance_domains(state, promoter)
+    };
     // No single promotion then raises the failure tolerance, and the server would lose its vote again at its next failure.
     let voters = state.voters.len();
     let can_wait = state.healthy_voters_count() == voters && voters >= VOTERS_KEPT && voters % 2 == 1;
@@ -68,7 +74,8 @@ pub(crate) fn exempt_needed_standbys(
 /// soon waits for longer than it runs.
 fn backoff(config: &Config, server: &ServerState) -> Duration {
     let excess = flaps::failures(server.flaps).saturating_sub(config.health.flap_limit);
-    config.server_stabilization_time.saturating_mul(2_u32.saturating_pow(excess))
+    let stabilization = config.server_stabilization_time;
+    stabilization.saturating_mul(2_u32.saturating_pow(excess)).min(BACKOFF_MAX.max(stabilization))
 }
 
 /// Returns the standbys that nothing blocks.
@@ -81,13 +88,29 @@ fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
 
 /// Returns whether promotions would raise the failure tolerance, or restore a second copy of the data. A fourth voter
 /// does neither, and would lose its vote again at each failure.
-fn needs_another_voter(state: &State) -> bool {
+fn needs_another_voter(
+    inputs: &Inputs,
+    config: &Config,
+    state: &State,
+    promoter: &mut GuardedPromoter<'_>,
+) -> bool {
     let voters = state.voters.len();
     if state.healthy_voters_count() < voters || voters.is_multiple_of(2) {
         return true;
     }
-    let missing = state.stable_size.unwrap_or(0).saturating_sub(voters);
-    missing.min(standbys(state).count()) >= if voters == 1 { 1 } else { 2 }
+    let lost = state.stable_size.unwrap_or(0).saturating_sub(voters);
+    if voters == 1 && lost > 0 {
+        return true;
+    }
+    // The promotions of an upgrade only move votes.
+    if standbys(state).count() < 2 || state.voters_wanted().is_some_and(|wanted| wanted < voters + 2) {
+        return false;
+    }
+    let mut without_waits = state.clone();
+    for server in without_waits.servers.values_mut().filter(|it| it.health.healthy) {
+        server.stable_at = server.stable_at.min(inputs.now);
+    }
+    promotions(inputs, config, &without_waits, promoter).len() >= 2
 }
 
 /// Returns the promotable servers that the promoter proposes.
@@ -102,7 +125,7 @@ fn promotions(
     proposed.filter(|id| state.server(id).is_some_and(|server| server.is_promotable(inputs.now))).collect()
 }
 
-/// Returns the flapping standbys in failure domains that have no other standby and at least two voters fewer than
+/// Returns the flapping standbys in failure domains that have no stable standby and at least two voters fewer than
 /// another domain.
 fn needed_to_balance_domains(state: &State, promoter: &mut GuardedPromoter<'_>) -> Vec<ServerId> {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
@@ -116,7 +139,8 @@ fn needed_to_balance_domains(state: &State, promoter: &mut GuardedPromoter<'_>) 
     let underrepresented = with_domain.filter(|(domain, _)| votes.get(domain).unwrap_or(&0) + 2 <= votes_max);
     let (flapping, steady): (Vec<_>, Vec<_>) =
         underrepresented.partition(|(_, server)| server.flapping_until.is_some());
-    let irreplaceable =
-        flapping.into_iter().filter(|(domain, _)| steady.iter().all(|(other, _)| other != domain));
+    let has_stable =
+        |domain| steady.iter().any(|(other, server)| *other == domain && server.is_stable(state.at));
+    let irreplaceable = flapping.into_iter().filter(|(domain, _)| !has_stable(*domain));
     irreplaceable.map(|(_, server)| server.id.clone()).collect()
 }

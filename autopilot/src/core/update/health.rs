@@ -13,6 +13,7 @@
 //!
 //! Every change of health resets `stable_since`. A new leader has no older observations, so a voter that it finds healthy within
 //! its first `server_stabilization_time` is stable immediately. A non-voter is so only if an earlier leader's ledger confirms it.
+//! It then has the stall timeout to respond to the new leader, and twice that to acknowledge an entry.
 //!
 //! A non-voter that was never healthy is *joining* while it receives entries or a snapshot, and for `health.joining` afterwards.
 //! It is then removed only if it leaves or on request.
@@ -37,6 +38,8 @@ pub(super) struct Sample<'a> {
     /// By how much the server's latency widens its limits.
     allowance: Limits,
     report: Option<&'a MemberReport>,
+    /// Whether it is a stable standby that may still be storing a new leader's term and first entry. It is only suspect meanwhile.
+    pub(super) is_catching_up: bool,
 }
 
 /// The thresholds for all servers, computed once per round.
@@ -127,7 +130,7 @@ pub(super) fn combined(
 
 /// Returns this round's measurement, or else the latest stored one. The leader uses its own log.
 pub(super) fn sample<'a>(
-    &Thresholds { inputs, evidence, .. }: &Thresholds<'a>,
+    &Thresholds { inputs, evidence, leader, .. }: &Thresholds<'a>,
     config: &Settings,
     id: &ServerId,
     stats: Option<ServerStats>,
@@ -149,7 +152,14 @@ pub(super) fn sample<'a>(
         last_contact: config.contact_allowance(evidence.latency(id)),
         behind: config.trailing_allowance(evidence.in_flight(id)),
     };
-    Sample { stats, at, allowance, report: evidence.report(id) }
+    // It has had no part in the election, so it must sync the term before it responds, and then the entry.
+    let syncs = if stats.last_contact.is_some() { 2 } else { 1 };
+    let leads_for = inputs.now.since(inputs.history().first_state_at.unwrap_or(inputs.now));
+    let is_catching_up = config.stall_limit().is_some_and(|limit| leads_for < limit * syncs)
+        && leader.is_some_and(|it| it.term != stats.last_term)
+        && previous.is_some_and(|it| it.healthy && it.credit >= config.server_stabilization_time)
+        && !view.configuration.is_voter(id);
+    Sample { stats, at, allowance, report: evidence.report(id), is_catching_up }
 }
 
 /// Evaluates one server into `health` and updates its `history`. `has_history` is false for a new server. `fault`
@@ -181,7 +191,11 @@ pub(super) fn evaluate(
         // A report is a sample like any other. By its second one, a stall that all servers share shows in all reports,
         // so that leadership does not move to a server whose report was merely older.
         doubts.extend(sample.report.into_iter().flat_map(check_report));
-        record_sample(thresholds, history, !doubts.is_empty());
+        let is_excused = |it: &HealthReason| {
+            use HealthReason::{LastTerm, NoContact, TrailingLogs};
+            sample.is_catching_up && matches!(it, NoContact | LastTerm { .. } | TrailingLogs { .. })
+        };
+        record_sample(thresholds, history, !doubts.iter().all(is_excused));
         sampled_verdict(history, policy, was_healthy, doubts.is_empty())
     };
     // If the server is unhealthy for any reason, its doubts become reasons too.

@@ -182,6 +182,7 @@ fn evaluate_member(
     );
     let fault = progress
         .stall(config, sample.at, history)
+        .filter(|_| !sample.is_catching_up)
         .or_else(|| health::unreachable(inputs, evidence, id, node_status));
     let has_history = previous.is_some();
     health::evaluate(thresholds, node_status, &sample, fault, history, has_history, &mut server.health);

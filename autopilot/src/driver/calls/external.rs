@@ -11,6 +11,7 @@ use raft_types::{ServerId, Time};
 use super::faults::Faults;
 use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
+use crate::core::explain::conditions::heartbeat_conflict;
 use crate::core::{Gathered, KnownServers, Run};
 use crate::model::{
     Capabilities, CapacityConfig, ChosenModes, ClusterError, ClusterView, Config, Event, Finding,
@@ -81,6 +82,7 @@ struct EngineReport {
     capabilities: Capabilities,
     alarms: Vec<Finding>,
     latencies: BTreeMap<ServerId, Latency>,
+    heartbeat_interval: Option<Duration>,
 }
 
 impl ExternalCalls {
@@ -108,6 +110,7 @@ impl ExternalCalls {
                 alarms,
                 capabilities: cluster.capabilities(),
                 latencies: cluster.latencies().await,
+                heartbeat_interval: cluster.heartbeat_interval(),
             })
         };
         let result = self.slots.view.call(self.intervals.query, query);
@@ -188,12 +191,16 @@ impl ExternalCalls {
             self.leader_reachability(),
             self.member_reports()
         );
-        let EngineReport { view, capabilities, alarms, latencies } = engine?;
+        let EngineReport { view, capabilities, alarms, latencies, heartbeat_interval } = engine?;
         // A failing application must not make a member look ready again.
         let reports = reports.unwrap_or_else(|| run.reports().clone());
         run.reported(latencies, reports);
         run.record_responses(now, config, known);
         run.record_capacity_config(capacity);
+        match heartbeat_interval.and_then(|it| heartbeat_conflict(it, &run.settings())) {
+            Some(text) => self.faults.set("settings", notes::CONFLICTING_SETTINGS, text),
+            None => self.faults.clear("settings"),
+        }
         let enabled = run.config().is_some_and(|config| config.health.witnesses > 0);
         let known = run.known();
         let (fetched, mut witnesses) =

@@ -73,7 +73,7 @@ impl Task {
             Operation::Ask(question) => return Outcome::Advised(self.ask(question).await),
             Operation::Probe(purpose) => {
                 return match self.prober.run(cx, purpose).await {
-                    Ok(probe) => probe.map_or(Outcome::Done, Outcome::Probed),
+                    Ok(probe) => Outcome::Probed(probe),
                     Err(error) => Outcome::Failed(error),
                 };
             }

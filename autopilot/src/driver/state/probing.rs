@@ -29,20 +29,15 @@ impl Prober {
         Ok(Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write }))
     }
 
-    /// Runs a probe to its end. Returns `None` if it can show nothing.
-    pub(crate) async fn run(
-        &mut self,
-        cx: &mut Context,
-        purpose: Purpose,
-    ) -> Result<Option<Probe>, ClusterError> {
+    /// Runs a probe to its end.
+    pub(crate) async fn run(&mut self, cx: &mut Context, purpose: Purpose) -> Result<Probe, ClusterError> {
         let mut running = self.begin(cx, purpose).await?.expect("only a periodic probe can be turned off");
         loop {
             running.due().await;
             if running.poll(cx).await {
-                let is_meaningful = running.probing.is_meaningful();
-                let Probing { probe, timeout, .. } = running.probing;
+                let (timeout, probe) = (running.probing.timeout, running.probing.finish());
                 cx.record_busy_time(probe.began(), timeout + cx.external.intervals.query);
-                return Ok(is_meaningful.then_some(probe));
+                return Ok(probe);
             }
         }
     }

@@ -101,7 +101,7 @@ meanings! { Reason {
     Self::RateLimit { .. } => "rate-limit",
         "autopilot already made `changes.max` changes within `changes.window`, or two optional leadership transfers within 20 minutes",
         remedy: "wait, or raise `changes.max` with `set-config --json`; 0 turns both limits off";
-    Self::RemovalBudget { .. } => "removal-budget", "`removal.budget` servers were already removed (for any reason) or demoted as unhealthy within `removal.window`",
+    Self::RemovalBudget { .. } => "removal-budget", "`removal.budget` servers were already removed within `removal.window`, for any reason, or have lost their votes and are still down",
         remedy: "wait, or run `operator raft remove-peer`";
     Self::RemovalCoolDown { .. } => "removal-cool-down", "a voter was removed, or demoted as unhealthy, less than `removal.cool_down` ago",
         remedy: "wait, or run `operator raft remove-peer`";

@@ -39,8 +39,8 @@ pub struct TaskChecks {
     pub last_failure: Option<(Step, Time)>,
     /// The highest configuration index on which the task has decided a step.
     pub decided_index: LogIndex,
-    /// The voter in whose place a promotion was last decided, and whose demotion completes that replacement.
-    pub replaced: Option<ServerId>,
+    /// The number of voters, and whether its last change was a promotion.
+    pub voter_count: Option<(usize, bool)>,
     /// The voters removed since the set of dead voters last changed.
     pub removal_pass: RemovalPass,
     /// When the task imported an earlier leader's state, and how long each member had been healthy by then.
@@ -63,10 +63,17 @@ impl TaskChecks {
     /// healthy until a round shows otherwise.
     pub fn inherit(&mut self, stored: &StoredLedger, trust_history: bool, now: Time) {
         self.stable_size = stored.stable_size;
+        self.voter_count = stored.voter_count;
         if trust_history {
             self.observations.assume_healthy(stored.healthy_for.keys(), now);
             self.inherited_health = Some((now, stored.healthy_for.clone()));
         }
+    }
+
+    /// Whether a promotion has made the number of voters even, which pays for the demotion of a failed one.
+    #[must_use]
+    pub fn has_extra_voter(&self) -> bool {
+        self.voter_count.is_some_and(|(voters, has_grown)| has_grown && voters.is_multiple_of(2))
     }
 
     /// How long this member has been continuously healthy, including the time inherited from earlier leaders.
@@ -76,7 +83,7 @@ impl TaskChecks {
         let inherited = self
             .inherited_health
             .as_ref()
-            .filter(|(at, _)| *at == since)
+            .filter(|(at, _)| *at == since || self.observations.has_caught_up_by(since))
             .and_then(|(_, durations)| durations.get(id));
         Some(now.since(since) + inherited.copied().unwrap_or_default())
     }
@@ -84,8 +91,14 @@ impl TaskChecks {
     /// [`Self::healthy_duration`] of every healthy member.
     #[must_use]
     pub fn healthy_for(&self, now: Time) -> BTreeMap<ServerId, Duration> {
-        let ids = self.observations.members.keys();
-        ids.filter_map(|id| Some((id.clone(), self.healthy_duration(id, now)?))).collect()
+        // A standby keeps its inherited time while it may still be catching up.
+        let inherited = self.inherited_health.as_ref().filter(|_| self.observations.has_caught_up_by(now));
+        let mut durations = inherited.map(|(_, durations)| durations.clone()).unwrap_or_default();
+        durations.retain(|id, _| self.observations.nonvoters.contains(id));
+        for id in self.observations.members.keys() {
+            durations.extend(self.healthy_duration(id, now).map(|time| (id.clone(), time)));
+        }
+        durations
     }
 }
 

@@ -32,6 +32,8 @@ pub struct StoredLedger {
     pub healthy_for: BTreeMap<ServerId, Duration>,
     /// The stable size at that time, according to the checkers.
     pub stable_size: Option<usize>,
+    /// The checkers' count of the voters at that time.
+    pub voter_count: Option<(usize, bool)>,
 }
 
 /// What a guarantee requires.

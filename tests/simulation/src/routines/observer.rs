@@ -180,6 +180,18 @@ impl Operator {
         dead.next().filter(|_| no_nonvoter && dead.next().is_none())
     }
 
+    /// Whether the floor keeps a faulty voter, because it is as silent as a dead one and there is no non-voter to replace it.
+    fn keeps_silent_voter(&self) -> bool {
+        let task =
+            established_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
+        let Some((task, (node, _))) = task.zip(self.fault) else { return false };
+        let id = self.world.servers[node].id();
+        let last_contact = task.state.server(id).and_then(|server| server.stats.last_contact);
+        last_contact.is_none_or(|silence| silence > DETECTION_TIME)
+            && task.plan.decisions.iter().any(|it| it.server == *id && it.reason.code() == "floor")
+            && self.eligible().iter().all(|node| self.world.is_voter(*node))
+    }
+
     /// Waits for the recovery time, and checks that the cluster has its best tolerance by then.
     pub(super) fn wait_for_recovery(&mut self) {
         let began = self.world.now;
@@ -192,7 +204,7 @@ impl Operator {
         self.wait(RECOVERY_TIME.saturating_sub(elapsed));
         // The policy may be transferring leadership just now.
         self.wait_until(self.election_time(), |this| established_leader(&this.world.servers).is_some());
-        if !recovered(self) && !self.growth_is_damped() {
+        if !recovered(self) && !self.growth_is_damped() && !self.keeps_silent_voter() {
             let actual = self.tolerance();
             self.check("recovery_time", Err(format!("tolerance is {actual:?}, but {best} is possible")));
         }

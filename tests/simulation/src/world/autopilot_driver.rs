@@ -204,8 +204,9 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node).filter(|_| exists) else { return };
         task.stage = Stage::Updating;
         let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
-        let latest =
-            latest.with_round(task.inputs.as_ref().map(|it| (it, &task.checks.observations.evidence)));
+        // The gate lets only a user's own driver omit the probes, and that passes no round.
+        let inputs = task.inputs.as_ref().filter(|_| self.options.autopilot.iter().all(|it| it.probes));
+        let latest = latest.with_round(inputs.map(|it| (it, &task.checks.observations.evidence)));
         let next = |sequence: &mut Sequence| sequence.next(&mut task.loop_state, latest, outcome);
         let Some(operation) =
             Mutant::with_enabled(self.options.mutant, || task.operations.as_mut().and_then(next))

@@ -259,6 +259,7 @@ impl World {
             guarantees: self.fleet.operators.guarantees.len(),
             healthy_for: task.checks.healthy_for(local),
             stable_size: task.checks.stable_size,
+            voter_count: task.checks.voter_count,
         };
         self.record_coverage("ledgers: stored");
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
@@ -464,9 +465,8 @@ impl World {
         let Some(task) = self.fleet.tasks.get(&node) else { return };
         let is_replaced =
             |id| !task.state.voters.contains(id) && task.checks.observations.evidence.is_replaced(id);
-        let repair = decision::is_repair(&task.state, step)
-            || matches!(step, Step::Remove { id, .. } if is_replaced(id))
-            || matches!(step, Step::Demote { id } if task.checks.replaced.as_ref() == Some(id));
+        let repair = decision::is_repair(&task.checks, &task.state, step)
+            || matches!(step, Step::Remove { id, .. } if is_replaced(id));
         if let Err((checker, message)) =
             guarantees::check_step(&binding, &task.checks.observations, inputs, step, repair)
         {

@@ -57,6 +57,7 @@ impl Run {
             .with_roster(&self.roster)
             .with_listings(&self.listings);
         ledger.stored.recovered_as = self.recovered_as;
+        ledger.stored.settled_voters = self.settled_voters;
         ledger.stored.held = self.stop_holds.export(overrides);
         ledger
     }
@@ -65,8 +66,8 @@ impl Run {
     /// bound of `age` decides whether the ledger is too old. The lower bound is subtracted from the remaining time of
     /// overrides and rate limits, so that none expires early.
     ///
-    /// If this leader has already observed the cluster, its observations take precedence, and no earlier healthy time
-    /// is credited.
+    /// If this leader has already observed the cluster, its observations take precedence. Earlier healthy time is
+    /// then credited only to the stable standbys that have caught up with it in time.
     ///
     /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only its
     /// health history is dropped, and the reason is returned.
@@ -86,6 +87,8 @@ impl Run {
         inputs.hand = takeover.hand;
         self.transfers = ledger.transfers(inputs.now, *age.start());
         self.promoter_memory = promoter_memory;
+        self.settled_voters = ledger.stored.settled_voters;
+        evidence.settled_voters = self.settled_voters;
         evidence.transfers.clone_from(&self.transfers);
         evidence.promoter_memory.clone_from(&self.promoter_memory);
         self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
@@ -99,7 +102,7 @@ impl Run {
         }
         self.roster.inform(&inputs.view.configuration, evidence);
         self.listings = ledger.listings(inputs.now, *age.start().min(age.end()));
-        self.listings.inform(&inputs.view.configuration, &self.roster, inputs.now, evidence);
+        self.inform_of_listings(&inputs.view.configuration, inputs.now, evidence);
         Ok(takeover.refused)
     }
 }

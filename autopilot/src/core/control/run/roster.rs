@@ -55,8 +55,25 @@ impl Run {
         if !self.is_capacity_configured || self.roster.is_empty() {
             return None;
         }
-        self.record_listings(&mut capacity, inputs.now);
+        if self.capacity_config.wanted_servers.is_some() {
+            self.record_listings(&mut capacity, inputs.now);
+        } else {
+            self.listings.0.clear();
+            self.unstored_listings.clear();
+        }
         Some(capacity)
+    }
+
+    /// Without a stated size, no autoscaler is assumed, and a listing bars nothing. An unknown size may be a stated one.
+    pub(super) fn inform_of_listings(
+        &self,
+        configuration: &Configuration,
+        now: Time,
+        evidence: &mut Evidence,
+    ) {
+        if self.capacity_config.wanted_servers.is_some() || !self.is_capacity_configured {
+            self.listings.inform(configuration, &self.roster, now, evidence);
+        }
     }
 
     /// Remembers the terminable machines, and holds back those that are not in the ledger yet.

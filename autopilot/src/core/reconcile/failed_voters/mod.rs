@@ -13,8 +13,8 @@
 //! member has never responded to this leader.
 //!
 //! **Without one**, voters are demoted if together that raises the failure tolerance. That shrinks the set of servers that can
-//! form a quorum, as a removal does. So a voter that is down must be reported as dead, and the limits must allow its later
-//! removal. For a hung one, only `min_quorum` and the rate limits apply.
+//! form a quorum, as a removal does. So a voter that is down must be reported as dead or be hung, and the limits must allow its
+//! later removal. For a hung one that still responds, only `min_quorum` and the rate limits apply.
 //!
 //! | the voter keeps its vote | until |
 //! |---|---|
@@ -39,7 +39,7 @@ use super::what_if;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::limits;
-use crate::model::{Action, NodeStatus, Reason, ServerState, Step};
+use crate::model::{Action, Reason, ServerState, Step};
 use crate::promoter::PromoterInput;
 
 impl FailedVoters<'_> {
@@ -53,12 +53,12 @@ impl FailedVoters<'_> {
         if !self.input.config.removal.swap || !self.inputs.capabilities.demotion {
             return None;
         }
-        if let Some(second_step) = self.second_step(proposed, promoter) {
-            return Some(second_step);
-        }
         let mut voters = self.unhealthy_voters();
         // A held voter is expected back. Among the others, the promoter knows best whom it replaces, as in a zone.
         voters.sort_by_key(|voter| (self.is_held(voter), demotion_of(proposed, voter).is_none()));
+        if let Some(second_step) = self.second_step(&voters, proposed, promoter) {
+            return Some(second_step);
+        }
         let swap = voters.iter().find_map(|voter| self.swap(voter, proposed, promoter));
         self.prepare_first_step(&voters, proposed, promoter);
         swap
@@ -97,8 +97,8 @@ impl FailedVoters<'_> {
         if !self.inputs.capabilities.demotion || !self.is_gain(voters - failed.len()) {
             return Vec::new();
         }
-        // The floor counts the voters that remain, and does not apply to hung ones.
-        failed.sort_by_key(|it| self.is_hung(it));
+        // The floor counts the voters that remain, and applies only to those that are down.
+        failed.sort_by_key(|it| !it.is_down());
         let (mut demoted, mut candidates) = (Vec::new(), Vec::new());
         for voter in failed {
             match self.check_demotion(voter, demoted.len(), promoter) {
@@ -143,10 +143,10 @@ impl FailedVoters<'_> {
     ) -> Result<(), Reason> {
         let remaining = self.input.state.voters.len() - earlier - 1;
         // The cluster shrinks as it would by the removal, so that must be allowed once the grace period is over.
-        let origin = if self.is_hung(voter) { Origin::HungVoter } else { Origin::DownVoter };
+        let origin = if voter.is_down() { Origin::DownVoter } else { Origin::HungVoter };
         if origin.requires(Check::Floor) {
             self.removal.check_allowed_later(voter, remaining, promoter)?;
-            if voter.node_status == NodeStatus::Alive {
+            if self.is_only_silent(voter) {
                 return Err(Reason::ReportedAlive);
             }
         }
@@ -155,10 +155,12 @@ impl FailedVoters<'_> {
             promoter.keep_voter(self.input, voter)?;
         }
         self.safety.check_demotion(voter)?;
-        limits::min_quorum(self.input.config, remaining)?;
-        limits::check_budget_after(self.inputs, self.input.config, earlier)?;
-        let PromoterInput { config, state, .. } = *self.input;
-        let origin = origin.or_replacement(voter, state, self.safety.evidence);
-        origin.check(Check::RateLimits, || limits::check_demotion_rate(self.inputs, config, state, voter))
+        self.safety.check_min_quorum(voter, remaining)?;
+        let (PromoterInput { config, state, .. }, evidence) = (*self.input, self.safety.evidence);
+        limits::check_budget_after(self.inputs, evidence, config, state, earlier)?;
+        let origin = origin.or_replacement(voter, state, evidence);
+        origin.check(Check::RateLimits, || {
+            limits::check_demotion_rate(self.inputs, evidence, config, state, voter)
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! Replaces a failed voter where the engine has no swaps or refuses one: by a promotion, and then at once a demotion.
 //!
 //! The failure tolerance in between is the same in either order, but this one never leaves fewer voters than before.
+//! Beside an even number of voters, the promotion alone raises the tolerance, and no second step is needed.
 
 use super::context::FailedVoters;
 use crate::core::input::contact::Contact;
@@ -19,7 +20,8 @@ impl FailedVoters<'_> {
         proposed: &mut [Candidate],
         promoter: &mut GuardedPromoter<'_>,
     ) {
-        if self.safety.config.uses_hashicorp_health_rules() {
+        if self.safety.config.uses_hashicorp_health_rules() || self.input.state.voters.len().is_multiple_of(2)
+        {
             return;
         }
         let mut obstacle = None;
@@ -37,9 +39,8 @@ impl FailedVoters<'_> {
             obstacle = Some((&suspect.id, String::from("it has missed only one check")));
         }
         let Some((server, why)) = obstacle else { return };
-        // The promotion of a fifth voter, or of two servers, raises the failure tolerance all the same.
-        let promotions = proposed.iter().filter(|it| it.is_allowed(Action::Promote)).count();
-        if self.input.state.voters.len() % 2 == 1 && promotions == 1 {
+        // The promotion of two servers raises the failure tolerance all the same.
+        if proposed.iter().filter(|it| it.is_allowed(Action::Promote)).count() == 1 {
             let reason = Reason::RaisesQuorum { server: server.clone(), why };
             proposed_changes::defer_promotions(self.inputs, self.input, proposed, &reason);
         }
@@ -56,43 +57,38 @@ impl FailedVoters<'_> {
         if let Some(suspension) = self.suspension {
             return Err(suspension.clone());
         }
-        if self.input.state.voters.len() % 2 == 1 {
-            self.safety.check_quorum_without(voter)?;
-        }
+        self.safety.check_quorum_without(voter)?;
         Ok(why)
     }
 
-    /// Returns the demotion of a voter whose replacement already votes. Like a swap, it leaves as many voters as there
-    /// were, so neither a minimum nor a rate limit applies.
+    /// Returns the demotion of a voter whose replacement already votes. It is found by counting the voters, so any leader
+    /// can take this step, and none takes it twice.
     pub(super) fn second_step(
         &self,
+        voters: &[&ServerState],
         proposed: &[Candidate],
         promoter: &mut GuardedPromoter<'_>,
     ) -> Option<Candidate> {
         let state = self.input.state;
-        for voter in self.unhealthy_voters() {
-            // A new leader does not know of the promotion, but finds one voter more than the cluster used to have.
-            let is_one_too_many = limits::is_replaced(state, voter) && state.voters.len().is_multiple_of(2);
-            let is_superseded = self.safety.evidence.superseded.as_ref() == Some(&voter.id);
-            if !(is_superseded || (is_one_too_many && self.has_failed(voter))) {
+        if state.voters.len() % 2 == 1 {
+            return None;
+        }
+        for voter in voters {
+            if !self.has_failed(voter) || !limits::is_replaced(state, self.safety.evidence, voter) {
                 continue;
             }
             // The promoter wants it demoted anyway, and its reason stays.
             if let Some(demotion) = demotion_of(proposed, voter).filter(|it| it.result.is_ok()) {
                 return Some(demotion.clone());
             }
-            // A veto comes too late once the replacement has begun, or the voter is due for removal.
-            let removed_as = self.removal.due(voter, promoter);
-            let is_allowed =
-                is_superseded || removed_as.is_some() || self.check_unprotected(voter, promoter).is_ok();
-            if !is_allowed
+            if self.check_replaceable(voter, proposed, promoter).is_err()
                 || self.check_maintenance(voter).is_err()
-                || self.safety.check_quorum_without(voter).is_err()
+                || self.safety.check_demotion(voter).is_err()
             {
                 continue;
             }
             let (id, remaining) = (voter.id.clone(), state.voters.len() - 1);
-            return Some(match removed_as {
+            return Some(match self.removal.due(voter, promoter) {
                 Some(class) => Candidate::allowed(Step::Remove { id, class }, self.removal.cause(voter)),
                 None => Candidate::allowed(Step::Demote { id }, self.reason(voter, remaining)),
             });

@@ -30,6 +30,9 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
         checks.removal_pass = RemovalPass { voters, dead, removed: 0 };
     }
     checks.removal_pass.voters = checks.removal_pass.voters.max(voters);
+    if inputs.view.configuration_committed && checks.voter_count.is_none_or(|(count, _)| count != voters) {
+        checks.voter_count = Some((voters, checks.voter_count.is_some_and(|(count, _)| count < voters)));
+    }
     let Some(planned) = &round.plan.step else { return Ok(()) };
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
@@ -47,9 +50,6 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
     named("a9_configuration_order", decision.check_configuration_index())?;
     named("a11_removal_limit", decision.check_removal_budget())?;
     checks.decided_index = inputs.view.configuration_index;
-    if let (Step::Promote { .. }, Reason::Replaces { server, .. }) = (&planned.step, &planned.reason) {
-        checks.replaced = Some(server.clone());
-    }
     Ok(())
 }
 
@@ -68,7 +68,7 @@ pub fn record_change(checks: &mut TaskChecks, step: &Step, configuration: &Confi
 /// Whether the step is a repair: it replaces an unhealthy or lost voter, drops an already replaced one, or replaces an
 /// unhealthy leader.
 #[must_use]
-pub fn is_repair(state: &State, step: &Step) -> bool {
+pub fn is_repair(checks: &TaskChecks, state: &State, step: &Step) -> bool {
     let healthy = |id: &&ServerId| state.server(id).is_some_and(|server| server.health.healthy);
     let unhealthy: Vec<&ServerId> = state.voters.iter().filter(|id| !healthy(id)).collect();
     let voters = state.voters.len();
@@ -79,7 +79,8 @@ pub fn is_repair(state: &State, step: &Step) -> bool {
         Step::Demote { id } | Step::Remove { id, .. } => {
             let sole_unhealthy_in_even_set =
                 state.stable_size == Some(voters) && voters.is_multiple_of(2) && unhealthy.len() == 1;
-            unhealthy.contains(&id) && (voters > size || sole_unhealthy_in_even_set)
+            unhealthy.contains(&id)
+                && (voters > size || checks.has_extra_voter() || sole_unhealthy_in_even_set)
         }
         Step::Transfer { .. } => state.leader.as_ref().is_some_and(|id| unhealthy.contains(&id)),
     }
@@ -166,7 +167,7 @@ impl Decision<'_> {
         let shrinks = after.voters_count() < self.before().voters_count();
         let is_replaced = self.config.removal.swap
             && !healthy(self.id())
-            && (self.checks.replaced.as_ref() == Some(self.id())
+            && (self.checks.has_extra_voter()
                 || state.stable_size.is_some_and(|size| after.voters_count() >= size));
         if shrinks && !is_replaced && after.voters_count() < self.config.min_quorum {
             return Err(format!("{} leaves fewer than {} voters", self.step(), self.config.min_quorum));
@@ -353,7 +354,7 @@ impl Decision<'_> {
     /// The last failed step is not retried during its cool-down, unless it is a repair while a voter is unhealthy
     /// (A13).
     fn check_cool_down(&self, state: &State) -> Verdict {
-        if is_repair(state, self.step()) && state.healthy_voters_count() < state.voters.len() {
+        if is_repair(self.checks, state, self.step()) && state.healthy_voters_count() < state.voters.len() {
             return Ok(());
         }
         let last_failure = self.checks.last_failure.as_ref();

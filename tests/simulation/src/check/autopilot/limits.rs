@@ -109,8 +109,8 @@ pub fn check_round(checks: &TaskChecks, inputs: &Inputs, round: &Round) -> Named
     named("a_witnesses", check_witnesses(checks, inputs, config, step))
 }
 
-/// Whether the cluster needs another voter: a voter is unhealthy or missing, the voter count is even, or one failure
-/// domain has two more voters than another.
+/// Whether the cluster needs another voter: a voter is unhealthy or missing, the voter count is even, two servers could be
+/// promoted, or one failure domain has two more voters than another.
 fn needs_voter(state: &State) -> bool {
     let voters = state.voters.len();
     let healthy = state.servers.values().filter(|server| server.is_healthy_voter()).count();
@@ -122,7 +122,12 @@ fn needs_voter(state: &State) -> bool {
             .map(|domain| domain.voters)
     };
     let uneven = votes().max().zip(votes().min()).is_some_and(|(most, fewest)| most >= fewest + 2);
-    healthy < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2) || uneven
+    let standbys =
+        state.servers.values().filter(|server| !server.is_voter() && server.health.healthy).count();
+    healthy < voters.max(state.stable_size.unwrap_or(0))
+        || voters.is_multiple_of(2)
+        || standbys >= 2
+        || uneven
 }
 
 fn check_flapping(
@@ -169,7 +174,7 @@ fn check_floor(checks: &TaskChecks, inputs: &Inputs, config: &Config, state: &St
         None if size > 2 && size.is_multiple_of(2) && !config.removal.only_when_replaced => size - 1,
         None => size,
     };
-    if inputs.view.configuration.is_voter(id) && remaining < size {
+    if inputs.view.configuration.is_voter(id) && remaining < size && !checks.has_extra_voter() {
         return Err(format!("{step} leaves {remaining} voters, below the floor of {size}"));
     }
     Ok(())

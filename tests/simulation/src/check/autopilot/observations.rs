@@ -41,8 +41,12 @@ pub struct Observations {
     pub evidence: Evidence,
     /// The health history of each member of the last round's configuration.
     pub members: BTreeMap<ServerId, Member>,
+    /// The non-voters among them.
+    pub nonvoters: BTreeSet<ServerId>,
     /// Since when the leader has had quorum contact in every round.
     pub quorum_since: Option<Time>,
+    /// Until when a standby that was stable under the previous leader may take to become healthy.
+    catch_up_until: Time,
     /// The time since the last round that the task has spent waiting for probes.
     probe_wait: Duration,
 }
@@ -58,6 +62,9 @@ impl Observations {
             });
             self.quorum_since = None;
         }
+        if gap || self.last_round_at.is_none() {
+            self.catch_up_until = inputs.now + Config::STALL_TIMEOUT_MIN * 2 + inputs.stats_age_max;
+        }
         self.last_round_at = Some(inputs.now);
         let (previous, probe_wait) =
             (std::mem::take(&mut self.members), std::mem::take(&mut self.probe_wait));
@@ -69,6 +76,8 @@ impl Observations {
             }
             self.members.insert(server.id.clone(), member);
         }
+        self.nonvoters =
+            self.members.keys().filter(|id| !inputs.view.configuration.is_voter(id)).cloned().collect();
         let in_contact = |id: &ServerId| {
             let contact = inputs.view.stats.get(id).and_then(|stats| stats.last_contact);
             *id == inputs.view.id || contact.is_some_and(|contact| contact <= inputs.stats_age_max * 2)
@@ -95,6 +104,12 @@ impl Observations {
             last_contact: None,
         };
         self.members.extend(healthy.map(|id| (id.clone(), member)));
+    }
+
+    /// Whether a member that is healthy from this time on has caught up with a new leader in time.
+    #[must_use]
+    pub fn has_caught_up_by(&self, healthy_since: Time) -> bool {
+        healthy_since <= self.catch_up_until
     }
 
     /// Whether this member was healthy in the last round.

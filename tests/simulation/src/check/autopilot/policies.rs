@@ -229,8 +229,9 @@ impl<'a> PolicyView<'a> {
         let zones = |voters: &[&ServerState]| self.placement(voters).1.len();
         let canary_time =
             self.policies.upgrade.as_ref().and_then(|upgrade| upgrade.canary).unwrap_or_default();
-        let canary_passed =
-            new.iter().any(|voter| self.state.at.since(voter.health.stable_since) >= canary_time);
+        // The period may have passed under an earlier leader.
+        let canary_passed = self.state.promoter_memory().age("policies.canary") >= Some(canary_time)
+            || new.iter().any(|voter| self.state.at.since(voter.health.stable_since) >= canary_time);
         let needed = old.len().min(self.size().unwrap_or(old.len()));
         if new.len() >= needed && canary_passed && zones(&new) >= zones(&old).min(needed) {
             return Ok(());
