@@ -5,112 +5,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::capacity::{Capacity, CapacityConfig};
-use autopilot::config::RemovalPolicy;
 use autopilot::core::requests::{Request, Response};
 use autopilot::health::MemberReport;
 use autopilot::membership::Configuration;
-use autopilot::plan::DryRunPlan;
-use autopilot::{Config, Finding, Overrides, RequestError, Server, ServerAddress, ServerId, State};
-use promoter_plugins::{Policies, Zones};
+use autopilot::plan::{Decision, DryRunPlan};
+use autopilot::{Finding, Overrides, RequestError, ServerAddress, ServerId, State};
 
-use crate::promoter::{Defect, TestPromoter};
+use crate::promoter::TestPromoter;
+use crate::setup::{Setup, Shape};
 
 /// The servers' ids. Each is also the server's first address.
 pub(crate) const NAMES: [&str; 30] = [
     "n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12", "n13", "n14", "n15", "n16",
     "n17", "n18", "n19", "n20", "n21", "n22", "n23", "n24", "n25", "n26", "n27", "n28", "n29", "n30",
 ];
-/// After how much silence the application reports a server as failed.
-pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(5);
-
-/// The cluster with which a sequence begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
-    /// Three voters.
-    Three,
-    /// Three voters and a standby.
-    Standby,
-    /// Five voters.
-    Five,
-    /// Three zones, each with a voter and a standby.
-    Zones,
-    /// Three voters under the default promoter.
-    Stable,
-    /// Four voters under the default promoter.
-    Four,
-    /// Five voters under the default promoter, of which three may remain.
-    MinQuorum,
-    /// Three servers without a voter target, so that every server votes.
-    Plain,
-    /// Like `Plain`, with the node's settings: a dead voter is removed if three remain.
-    Node,
-    /// Like `Standby`, with an application that stores no ledger.
-    NoLedger,
-    /// Like `Standby`, with an application that forgets removed servers, and so does not let them return.
-    Forgetful,
-}
-
-impl Shape {
-    pub(crate) fn voters(self) -> usize {
-        match self {
-            Self::Five | Self::MinQuorum => 5,
-            Self::Four => 4,
-            _ => 3,
-        }
-    }
-
-    pub(crate) fn members(self) -> Vec<Server> {
-        let servers = match self {
-            Self::Standby | Self::NoLedger | Self::Forgetful => 4,
-            Self::Zones => 6,
-            _ => self.voters(),
-        };
-        let (voters, standbys) = NAMES[..servers].split_at(self.voters());
-        voters
-            .iter()
-            .map(|id| Server::voter(*id, *id))
-            .chain(standbys.iter().map(|id| Server::nonvoter(*id, *id)))
-            .collect()
-    }
-
-    pub(crate) fn has_target(self) -> bool {
-        !matches!(self, Self::Plain | Self::Node) && !self.has_default_promoter()
-    }
-
-    fn has_default_promoter(self) -> bool {
-        matches!(self, Self::Stable | Self::Four | Self::MinQuorum)
-    }
-
-    pub(crate) fn config(self) -> Config {
-        let mut config = Config::default();
-        if self == Self::Node {
-            config.removal = RemovalPolicy {
-                floor_from_size: false,
-                voter_after: None,
-                nonvoter_after: None,
-                ..config.removal
-            };
-        }
-        if self == Self::MinQuorum {
-            config.min_quorum = 3;
-        }
-        config
-    }
-
-    pub(crate) fn promoter(self, target: usize, defect: Option<Defect>) -> TestPromoter {
-        let mut policies = Policies::default();
-        policies.target = self.has_target().then_some(target);
-        policies.zones = (self == Self::Zones).then(|| Zones::by("zone"));
-        TestPromoter { policies: (!self.has_default_promoter()).then_some(policies), defect }
-    }
-}
+pub(crate) const ZONES: [&str; 3] = ["a", "b", "c"];
 
 pub(crate) fn number(id: &ServerId) -> usize {
     NAMES.iter().position(|name| *name == id.as_str()).expect("every id is listed")
 }
 
+pub(crate) fn zone(id: &ServerId) -> usize {
+    number(id) % ZONES.len()
+}
+
 pub(crate) fn tags(id: &ServerId) -> [(String, String); 1] {
-    [("zone".to_owned(), ["a", "b", "c"][number(id) % 3].to_owned())]
+    [("zone".to_owned(), ZONES[zone(id)].to_owned())]
 }
 
 /// What the application tells autopilot about machines.
@@ -149,11 +69,11 @@ impl Reply {
 pub trait Cluster: Sized {
     /// The length of [`Gap::Expired`](crate::Gap::Expired).
     const EXPIRY: Duration;
-    /// The shapes that it supports.
+    /// The shapes that the enumeration plays on it.
     const SHAPES: &[Shape];
 
     /// Starts the servers. The first one becomes the leader.
-    fn new(shape: Shape, promoter: TestPromoter) -> Self;
+    fn new(setup: Setup, promoter: TestPromoter) -> Self;
     /// Returns an independent copy, if that is possible.
     fn copy(&self) -> Option<Self>;
     /// Returns the time since the start.
@@ -166,6 +86,8 @@ pub trait Cluster: Sized {
     fn set_name(&mut self, id: &ServerId, name: &str);
     /// Stops a server without notice.
     fn stop(&mut self, id: &ServerId);
+    /// Cuts a running server off from all others, or connects it again.
+    fn set_cut_off(&mut self, id: &ServerId, is_cut_off: bool);
     /// Moves leadership without asking autopilot. The ledger cannot be read for this long.
     fn elect(&mut self, id: &ServerId, ledger_delay: Duration);
     /// Changes the promoter.
@@ -182,6 +104,8 @@ pub trait Cluster: Sized {
     fn leader(&self) -> Option<(ServerId, Configuration)>;
     /// Returns the default if there is no leader.
     fn report(&self) -> Report;
+    /// Returns what the leader's latest round has decided, to explain a failure.
+    fn decisions(&self) -> Vec<Decision>;
     /// Returns whether a write commits.
     fn write(&mut self) -> bool;
 }

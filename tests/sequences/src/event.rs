@@ -7,12 +7,16 @@ use crate::scaler::{Boot, Size};
 pub(crate) type Name = &'static str;
 
 /// When an event follows the previous one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gap {
     /// Without delay. A request waits only until there is a leader.
     AtOnce,
+    /// While autopilot reacts.
+    Brief,
     /// After autopilot has reacted, while holds, pauses and long reboots still last.
     Settled,
+    /// After those, while flap counts, listings and the removal budget still last.
+    Minutes,
     /// After the timers have expired.
     Expired,
 }
@@ -37,6 +41,20 @@ pub enum Event {
     ShortReboot(Name),
     /// The server returns after it could be removed.
     LongReboot(Name),
+    /// The server returns after an hour.
+    Absence(Name),
+    /// A server that has stopped for good returns after all.
+    Repair(Name),
+    /// All servers in the zone of this one restart, which takes 8 s.
+    ZoneRestart(Name),
+    /// They return after five minutes.
+    ZoneOutage(Name),
+    /// For five minutes, they are cut off for 8 s in every 20.
+    FlakyLink(Name),
+    /// The server is away for three minutes. A new one joins meanwhile, and leaves after its return.
+    StandIn(Name),
+    /// Only time passes.
+    Nothing,
     /// Another voter is elected.
     LeaderChange,
     /// Another voter is elected, and needs 10 s to read the ledger.
@@ -95,8 +113,19 @@ impl Event {
         use Event::*;
         matches!(
             self,
-            Join | Refresh(_) | AddInPlaceOf(_) | AdmitInPlaceOf(_) | AddServer(_) | Move(_) | LowerTarget
+            Join | StandIn(_)
+                | Refresh(_)
+                | AddInPlaceOf(_)
+                | AdmitInPlaceOf(_)
+                | AddServer(_)
+                | Move(_)
+                | LowerTarget
         )
+    }
+
+    /// Returns the events that exist only for a scaler, aimed at this server.
+    pub(crate) const fn of_scaler(server: Name) -> [Self; 4] {
+        [Self::LastCopy(server), Self::SlowStop(server), Self::Refresh(server), Self::Shrink]
     }
 
     /// Returns the events that need no request, aimed at this server.

@@ -1,5 +1,5 @@
 //! Checks the sixth promise: the cluster reaches its best failure tolerance in time, and never raises its quorum for
-//! nothing.
+//! nothing. Where the promoter defines zones, that includes tolerating the loss of one.
 //!
 //! It tries every set of voters. A set is due when the last obstacle between it and the current voters has expired. The
 //! obstacles follow from the documented settings and from what the sequence did, never from autopilot's own state.
@@ -12,13 +12,16 @@ use autopilot::core::requests::Request;
 use autopilot::membership::Configuration;
 use autopilot::overrides::OverrideRequest;
 
-use crate::cluster::{DEAD_AFTER, Shape};
+use crate::cluster::{ZONES, zone};
 use crate::judge::{Bar, Judge, Outcome, Verdict};
+use crate::setup::{Setup, Shape};
 
 /// Autopilot polls, so it sees a cause up to this late.
 const UPDATE: Duration = Duration::from_secs(2);
 /// How late a set of voters may be: one update interval, and time for the steps.
 const MARGIN: Duration = Duration::from_millis(2_500);
+/// How many round trips the probes, changes and stores on the way to a set of voters may add to that.
+const ROUND_TRIPS: u32 = 16;
 /// After how much silence a voter is down.
 const DOWN_AFTER: Duration = Duration::from_secs(2);
 const STABILIZATION: Duration = Duration::from_secs(10);
@@ -35,8 +38,12 @@ const RESTART: Duration = Duration::from_secs(15);
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 const SUSPENSION: Duration = Duration::from_secs(10);
 const COOL_DOWN: Duration = Duration::from_secs(10);
-/// After this many stops, flap damping may delay a server's promotion for minutes.
+/// After this many stops, flap damping may delay a server's promotion, but only for this long.
 const FLAP_LIMIT: usize = 3;
+const FLAP_DELAY_MAX: Duration = Duration::from_secs(120);
+/// A demotion without a replacement needs room for the removal that will follow.
+const REMOVAL_BUDGET: usize = 5;
+const REMOVAL_WINDOW: Duration = Duration::from_secs(600);
 
 /// What has happened to a server.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,6 +58,8 @@ struct Record {
     maintained_until: Duration,
     /// Whether autopilot took its vote since it last stopped.
     is_owed_vote: bool,
+    /// How many leaders were elected since it last started.
+    elections: u32,
 }
 
 /// A promotion that raised the quorum beside a voter that is down.
@@ -63,7 +72,7 @@ struct IdlePromotion {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Healing {
-    shape: Shape,
+    setup: Setup,
     records: BTreeMap<ServerId, Record>,
     /// The last observation.
     observed_at: Duration,
@@ -82,8 +91,12 @@ pub(crate) struct Healing {
     paused_until: Duration,
     /// No vote is taken before this.
     suspended_until: Duration,
-    /// No vote is taken without a replacement before this.
+    /// When a voter last lost its vote. One that is reported as dead later keeps its own until the second time, unless it
+    /// is replaced.
+    vote_lost_at: Duration,
     cooling_until: Duration,
+    /// When servers were removed, oldest first.
+    removals: Vec<Duration>,
     /// The most voters that ran together, less those that gave up their vote while they ran.
     size: usize,
     /// Whether the last change of the voters may be the work of a request.
@@ -98,11 +111,14 @@ pub(crate) struct Healing {
 /// A member, as the search for a better set of voters sees it.
 struct Member<'a> {
     id: &'a ServerId,
+    zone: usize,
     runs: bool,
     votes: bool,
     /// From when it may vote, and from when it need not; `None` for never.
     in_from: Option<Duration>,
     out_from: Option<Duration>,
+    /// From when a running voter may hand its vote to another zone; `None` for never.
+    movable_from: Option<Duration>,
     /// From when it may lose its vote without a replacement, if it is down.
     dead_from: Duration,
     /// Until when every step waits for the approved restart of this voter.
@@ -110,13 +126,13 @@ struct Member<'a> {
 }
 
 impl Healing {
-    pub(crate) fn new(shape: Shape) -> Self {
+    pub(crate) fn new(setup: Setup) -> Self {
         Self {
-            shape,
+            setup,
             records: BTreeMap::new(),
             observed_at: Duration::ZERO,
             leader: None,
-            configuration: Configuration::new(shape.members()),
+            configuration: Configuration::new(setup.shape.members()),
             elected_at: Duration::ZERO,
             had_outage: false,
             recovered_at: Duration::ZERO,
@@ -125,8 +141,10 @@ impl Healing {
             busy_until: Duration::ZERO,
             paused_until: Duration::ZERO,
             suspended_until: Duration::ZERO,
+            vote_lost_at: Duration::ZERO,
             cooling_until: Duration::ZERO,
-            size: shape.voters(),
+            removals: Vec::new(),
+            size: setup.shape.voters(),
             was_requested: false,
             is_outdated: true,
             better: None,
@@ -136,7 +154,11 @@ impl Healing {
 
     /// Returns when the promise is broken, unless the voters change.
     pub(crate) fn deadline(&self) -> Option<Duration> {
-        self.better.as_ref().map(|(due, _)| *due + MARGIN)
+        self.better.as_ref().map(|(due, _)| *due + self.margin())
+    }
+
+    fn margin(&self) -> Duration {
+        MARGIN + self.setup.round_trip() * ROUND_TRIPS
     }
 
     /// Records that autopilot cannot be expected to act before this time.
@@ -151,15 +173,26 @@ impl Healing {
         (record.stopped_at, record.is_stopped, record.is_owed_vote) = (now, true, false);
         // Until the server is known to be down, a step may count on it and fail its probe.
         self.delay(now + DOWN_AFTER);
-        // The step of a drain is under way, and no update runs while its probe waits for the server.
-        if judge.configuration.voters().any(|it| judge.bars.contains_key(&(it.id.clone(), Bar::Drain))) {
+        // A drain or the server's own promotion may be under way, and no update runs while its probe waits for the server.
+        let voters = || judge.configuration.voters();
+        let has_vacancy = voters().count() < self.setup.voters_max(judge.target) || self.better.is_some();
+        if (has_vacancy && !judge.configuration.is_voter(id))
+            || voters().any(|it| judge.bars.contains_key(&(it.id.clone(), Bar::Drain)))
+        {
             self.delay(now + PROBE + DOWN_AFTER);
         }
     }
 
+    /// Records that a server is unreachable. It has not restarted, so its hold goes on.
+    pub(crate) fn cut_off(&mut self, id: &ServerId, now: Duration, judge: &Judge) {
+        self.stopped(id, now, judge);
+        let record = self.records.entry(id.clone()).or_default();
+        record.is_held_to_the_end |= now < record.held_until;
+    }
+
     pub(crate) fn started(&mut self, id: &ServerId, now: Duration) {
         let record = self.records.entry(id.clone()).or_default();
-        record.is_stopped = false;
+        (record.is_stopped, record.elections) = (false, 0);
         if !record.is_held_to_the_end {
             record.held_until = record.held_until.min(now + RECOVERY + UPDATE);
         }
@@ -176,6 +209,10 @@ impl Healing {
             return;
         }
         self.was_requested = true;
+        // A leader that has not read the ledger yet takes it for a new server.
+        if let Request::AddServer { id, .. } = request {
+            self.records.entry(id.clone()).or_default().is_owed_vote = false;
+        }
         match request {
             Request::SafeToStop(id) | Request::PrepareStop(id) => {
                 let record = self.records.entry(id.clone()).or_default();
@@ -211,6 +248,7 @@ impl Healing {
             self.record_election(judge);
         }
         if self.configuration != judge.configuration {
+            self.record_suspension(judge);
             self.record_change(judge);
         }
         // A leader that has lacked a quorum distrusts its own view.
@@ -220,7 +258,11 @@ impl Healing {
         }
         if std::mem::take(&mut self.is_outdated) {
             self.record_suspension(judge);
-            if self.configuration.voters().all(|it| judge.running.contains_key(&it.id)) {
+            let seems_to_run = |id| {
+                judge.running.contains_key(id)
+                    || self.observed_at < self.record(id).stopped_at + DOWN_AFTER + UPDATE
+            };
+            if self.configuration.voters().all(|it| seems_to_run(&it.id)) {
                 self.size = self.size.max(self.configuration.voters().count());
             }
             self.better = self.find_better(judge);
@@ -228,7 +270,7 @@ impl Healing {
         (self.observed_at, self.was_requested) = (judge.now, false);
         self.check_promotion(judge)?;
         match &self.better {
-            Some((due, voters)) if judge.now >= *due + MARGIN => Err(format!(
+            Some((due, voters)) if judge.now >= *due + self.margin() => Err(format!(
                 "the best tolerance is not reached: {:?} vote and {:?} run, but {voters:?} could since {due:.1?}",
                 judge.voters(),
                 judge.running.keys(),
@@ -251,7 +293,7 @@ impl Healing {
         if self.had_outage {
             self.recovered_at = judge.now;
         }
-        self.has_ledger = !std::mem::take(&mut self.had_outage) && self.shape != Shape::NoLedger;
+        self.has_ledger = !std::mem::take(&mut self.had_outage) && self.setup.shape != Shape::NoLedger;
         self.delay(judge.now);
         // A new leader that cannot tell the ledger's age lets an override last for as long as was left when it was stored.
         let (stored_at, read_at) = (self.observed_at.saturating_sub(LEDGER_AGE), self.busy_until);
@@ -259,11 +301,16 @@ impl Healing {
             if until > stored_at { read_at + until.saturating_sub(stored_at) } else { until }
         };
         self.paused_until = extend(self.paused_until);
+        self.cooling_until = extend(self.cooling_until);
+        for removed_at in &mut self.removals {
+            *removed_at = extend(*removed_at + REMOVAL_WINDOW).saturating_sub(REMOVAL_WINDOW);
+        }
         for record in self.records.values_mut() {
+            record.elections += 1;
             record.held_until = extend(record.held_until);
             record.left_until = extend(record.left_until);
             record.maintained_until = extend(record.maintained_until);
-            record.is_owed_vote &= self.shape != Shape::NoLedger;
+            record.is_owed_vote &= self.setup.shape != Shape::NoLedger;
         }
     }
 
@@ -272,11 +319,9 @@ impl Healing {
             (std::mem::replace(&mut self.configuration, judge.configuration.clone()), &judge.configuration);
         let (voters_before, voters) = (before.voters().count(), after.voters().count());
         let mut missing = voters_before.saturating_sub(voters);
-        if missing > 0 {
-            self.cooling_until = judge.now + COOL_DOWN;
-        }
         for id in before.voters().map(|it| &it.id).filter(|id| !after.is_voter(id)) {
             let runs = judge.running.contains_key(id);
+            (self.vote_lost_at, self.cooling_until) = (judge.now, judge.now + COOL_DOWN);
             self.records.entry(id.clone()).or_default().is_owed_vote = !runs && !self.was_requested;
             if runs && missing > 0 {
                 (self.size, missing) = (self.size.saturating_sub(1).max(voters), missing - 1);
@@ -287,6 +332,7 @@ impl Healing {
         // Only a server that autopilot removed by itself returns as a voter at once.
         for id in before.servers().iter().map(|it| &it.id).filter(|id| after.server(id).is_none()) {
             self.records.entry(id.clone()).or_default().is_owed_vote &= !self.was_requested;
+            self.removals.push(judge.now);
         }
         if majority(voters) > majority(voters_before)
             && tolerance(after, judge) <= tolerance(&before, judge)
@@ -338,15 +384,20 @@ impl Healing {
     fn find_better(&self, judge: &Judge) -> Option<(Duration, Vec<ServerId>)> {
         let members: Vec<Member<'_>> =
             self.configuration.servers().iter().map(|it| self.member(&it.id, judge)).collect();
-        let running = set_of(&members, |it| it.runs);
-        let current = tolerance(&self.configuration, judge)?;
+        let (running, voting) = (set_of(&members, |it| it.runs), set_of(&members, |it| it.votes));
+        let zones: Vec<u32> = (0..ZONES.len()).map(|zone| set_of(&members, |it| it.zone == zone)).collect();
+        let spare_of = |set: u32, up: u32| spare(set.count_ones() as usize, (set & up).count_ones() as usize);
+        let survives_zone = |set: u32| zones.iter().all(|zone| spare_of(set, running & !zone).is_some());
+        let current = spare_of(voting, running)?;
+        let lacks_zone_tolerance = self.setup.shape.has_zones() && !survives_zone(voting);
         let mut first: Option<(Duration, u32)> = None;
         for set in 1..1u32 << members.len() {
-            let (voters, up) = (set.count_ones() as usize, (set & running).count_ones() as usize);
-            if spare(voters, up) <= Some(current) || (self.shape.has_target() && voters > judge.target) {
-                continue;
-            }
-            if let Some(due) = self.due(&members, set, judge)
+            let spare = spare_of(set, running);
+            let is_better_placed = lacks_zone_tolerance && spare >= Some(current) && survives_zone(set);
+            let is_allowed = set.count_ones() as usize <= self.setup.voters_max(judge.target);
+            if is_allowed
+                && (spare > Some(current) || is_better_placed)
+                && let Some(due) = self.due(&members, set, is_better_placed, judge)
                 && first.is_none_or(|(earliest, _)| due < earliest)
             {
                 first = Some((due, set));
@@ -358,7 +409,13 @@ impl Healing {
     }
 
     /// Returns when these members should be the voters, or `None` if they never may.
-    fn due(&self, members: &[Member<'_>], set: u32, judge: &Judge) -> Option<Duration> {
+    fn due(
+        &self,
+        members: &[Member<'_>],
+        set: u32,
+        is_better_placed: bool,
+        judge: &Judge,
+    ) -> Option<Duration> {
         let (before, after) = (self.configuration.voters().count(), set.count_ones() as usize);
         let mut due = self.possible_from.max(self.busy_until).max(self.paused_until);
         for (at, member) in members.iter().enumerate() {
@@ -370,14 +427,15 @@ impl Healing {
                     return None;
                 }
             } else if member.votes {
-                due = due.max(member.out_from?).max(self.suspended_until);
+                let movable_from = member.movable_from.filter(|_| is_better_placed && after >= before);
+                due = due.max(member.out_from.or(movable_from)?).max(self.suspended_until);
                 if after < before && !member.runs {
-                    due =
-                        due.max(member.dead_from).max(self.cooling_until).max(self.unheld_quorum_from(judge));
+                    due = due.max(member.dead_from).max(self.unheld_quorum_from(judge));
+                    due = due.max(self.budget_from(before - after, judge));
                 }
             }
         }
-        (after >= before || after >= self.floor(judge)).then_some(due)
+        (after >= before || after >= self.setup.floor(self.size, judge.target)).then_some(due)
     }
 
     /// Returns from when a quorum of the voters runs without a hold. A demotion must commit even if the held ones stop.
@@ -388,15 +446,16 @@ impl Healing {
         holds.get(self.configuration.quorum() - 1).copied().unwrap_or_default()
     }
 
-    /// Returns how many voters must remain when dead ones have no replacement.
-    fn floor(&self, judge: &Judge) -> usize {
-        match self.shape {
-            Shape::Node | Shape::MinQuorum => 3,
-            _ if self.shape.has_target() => self.size.min(judge.target.max(3)),
-            // Nobody has asked for an even number.
-            _ if self.size.is_multiple_of(2) => self.size - 1,
-            _ => self.size,
+    /// Returns from when the budget has room for these removals, besides those of the non-voters that are down, which
+    /// may have voted.
+    fn budget_from(&self, removals: usize, judge: &Judge) -> Duration {
+        let mut needed = removals;
+        for member in self.configuration.servers() {
+            let is_down = !judge.running.contains_key(&member.id);
+            needed += usize::from(is_down && !self.configuration.is_voter(&member.id));
         }
+        let room = REMOVAL_BUDGET.saturating_sub(needed);
+        self.removals.iter().rev().nth(room).map_or(Duration::ZERO, |at| *at + REMOVAL_WINDOW)
     }
 
     fn member<'a>(&self, id: &'a ServerId, judge: &Judge) -> Member<'a> {
@@ -407,11 +466,7 @@ impl Healing {
             None
         } else if votes {
             Some(Duration::ZERO)
-        } else if has(Bar::Cordon)
-            || judge.may_be_barred.contains(id)
-            || judge.listed.contains(id)
-            || record.stops >= FLAP_LIMIT
-        {
+        } else if has(Bar::Cordon) || judge.may_be_barred.contains(id) || judge.listed.contains(id) {
             None
         } else {
             let since = judge.running.get(id);
@@ -434,26 +489,37 @@ impl Healing {
             (true, true) if needs_two_steps => record.held_until,
             _ => Duration::ZERO,
         };
-        let reported_at = silent_since + DEAD_AFTER;
-        let dead_from = reported_at.max(record.held_until.min(reported_at + GRACE_PERIOD));
-        Member { id, runs, votes, in_from, out_from, dead_from, awaited_until }
+        let reported_at = silent_since + self.setup.dead_after();
+        let mut dead_from = reported_at.max(record.held_until.min(reported_at + GRACE_PERIOD));
+        if reported_at + self.margin() > self.vote_lost_at {
+            dead_from = dead_from.max(self.cooling_until);
+        }
+        let movable_from = (*id != judge.leader).then_some(record.held_until.max(record.maintained_until));
+        Member { id, zone: zone(id), runs, votes, in_from, out_from, movable_from, dead_from, awaited_until }
     }
 
     /// Returns when a non-voter that has been a running member since this time may be promoted.
     fn stable_from(&self, record: Record, since: Duration, judge: &Judge) -> Duration {
-        let healthy_from = if record.stops > 0 { since + RECOVERY } else { since };
+        // No poll counts while there is no quorum.
+        let polled_from = if since < self.recovered_at { self.recovered_at + UPDATE } else { since };
+        let healthy_from = if record.stops > 0 { polled_from + RECOVERY } else { since };
         let mut voters = self.configuration.voters();
         let is_even = self.configuration.voters().count().is_multiple_of(2);
-        if record.is_owed_vote && is_even && voters.all(|it| judge.running.contains_key(&it.id)) {
+        let may_flap = record.stops >= FLAP_LIMIT;
+        if record.is_owed_vote && !may_flap && is_even && voters.all(|it| judge.running.contains_key(&it.id))
+        {
             return healthy_from;
         }
+        // Each new leader loses the time since the ledger was stored. The limit has room for that once.
+        let flap_delay = FLAP_DELAY_MAX + LEDGER_AGE * record.elections.saturating_sub(1);
+        let wait = if may_flap { flap_delay } else { STABILIZATION };
         // A sequence begins when the ledger confirms the first members.
         let is_confirmed = since.max(self.recovered_at).is_zero()
             || healthy_from.max(self.recovered_at) + STABILIZATION + LEDGER_AGE <= self.elected_at;
         if is_confirmed && self.has_ledger {
-            return healthy_from + STABILIZATION;
+            return healthy_from + wait;
         }
-        healthy_from.max(self.elected_at) + STABILIZATION
+        healthy_from.max(self.elected_at) + wait
     }
 }
 

@@ -8,7 +8,8 @@ use autopilot::membership::Configuration;
 use autopilot::overrides::{LeaveResponse, OverrideRequest};
 use autopilot::{Overrides, Reason, ServerId};
 
-use crate::cluster::{Reply, Report, Shape};
+use crate::cluster::{Reply, Report};
+use crate::setup::Shape;
 
 /// How long the reported tolerance may ignore a failure.
 pub(crate) const DETECTION: Duration = Duration::from_secs(6);
@@ -43,12 +44,12 @@ pub(crate) struct Judge {
     pub(crate) bars: BTreeMap<(ServerId, Bar), Duration>,
     /// The servers that may be cordoned or drained, although no response promises it.
     pub(crate) may_be_barred: BTreeSet<ServerId>,
-    /// The servers that were listed for termination. Autopilot need not give them a vote, nor count on theirs.
+    /// The servers that were listed for termination under a stated size. Autopilot need not give them a vote, nor count on theirs.
     pub(crate) listed: BTreeSet<ServerId>,
     /// The servers whose removal was acknowledged.
     pub(crate) removed: BTreeSet<ServerId>,
     /// The servers whose owners know that they may not be members.
-    told: BTreeSet<ServerId>,
+    pub(crate) told: BTreeSet<ServerId>,
     stops: Vec<Duration>,
     /// Whether more servers have failed than the reported tolerance.
     pub(crate) is_overwhelmed: bool,
@@ -94,9 +95,18 @@ impl Judge {
 
     /// Records a stop. An approved one excuses nothing, but uses up tolerance for any other.
     pub(crate) fn stopped(&mut self, id: &ServerId, reported_tolerance: usize) {
+        let is_approved = self.bars.remove(&(id.clone(), Bar::Hold)).is_some();
+        self.lost(id, is_approved, reported_tolerance);
+    }
+
+    /// Records that a server is unreachable. Its approved stop, if any, is still to come.
+    pub(crate) fn cut_off(&mut self, id: &ServerId, reported_tolerance: usize) {
+        self.lost(id, false, reported_tolerance);
+    }
+
+    fn lost(&mut self, id: &ServerId, is_approved: bool, reported_tolerance: usize) {
         self.running.remove(id);
         self.expects_election |= *id == self.leader;
-        let is_approved = self.bars.remove(&(id.clone(), Bar::Hold)).is_some();
         if self.configuration.is_voter(id) {
             self.stops.retain(|at| self.now < *at + DETECTION);
             self.stops.push(self.now);
@@ -160,6 +170,11 @@ impl Judge {
         let outcome = Outcome::of(reply);
         if let (Request::AddServer { id, .. }, Outcome::Done | Outcome::Partial) = (request, outcome) {
             self.removed.remove(id);
+        }
+        // A cleanup says so if it may have removed a server, as when the quorum is lost meanwhile.
+        if let Ok(Response::Cleanup(report)) = &reply.result {
+            let in_doubt = report.kept.iter().filter(|it| matches!(it.reason, Reason::EngineRefused { .. }));
+            self.told.extend(in_doubt.map(|it| it.id.clone()));
         }
         let (lifted, id): (&[Bar], _) = match (request, outcome) {
             (

@@ -2,12 +2,19 @@
 
 use std::process::ExitCode;
 
-use sequences::{Cluster, Defect, Search};
+use sequences::{Cluster, Defect, Histories, Search};
 
-const USAGE: &str = "usage: sequences model|servers LENGTH [--one-in N] [--only EVENT,...] [--with scaler]
+const USAGE: &str = "usage: sequences model|servers LENGTH [--one-in N] [--only EVENT,...] [--seed N] [--with scaler]
                  [--defect never-promotes|never-replaces]
-LENGTH is from 1 to 6. `servers` needs the feature of that name. It plays each sequence with requests on the leader, and
-again with requests through a follower. In its place, `leader` or `follower` plays only that route.";
+       sequences model|servers histories COUNT [--seed N] [--with scaler]
+LENGTH is from 1 to 6. The seed chooses the sample of --one-in, or is that of the first history.
+`servers` needs the feature of that name. It plays everything with requests on the leader, and again with requests through a
+follower. In its place, `leader` or `follower` plays only that route.";
+
+enum Job {
+    Sequences(Search),
+    Histories(Histories),
+}
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -19,38 +26,68 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &[String]) -> Option<bool> {
-    let [cluster, length, options @ ..] = arguments else { return None };
-    let length = length.parse().ok().filter(|it| (1..=6).contains(it))?;
-    let mut search = Search::all(length);
+    let (cluster, arguments) = arguments.split_first()?;
+    let job = match arguments {
+        [kind, count, options @ ..] if kind == "histories" => Job::Histories(histories(count, options)?),
+        [length, options @ ..] => Job::Sequences(search(length, options)?),
+        [] => return None,
+    };
+    match cluster.as_str() {
+        "model" => Some(passes::<sequences::Model>(&job)),
+        #[cfg(feature = "servers")]
+        "leader" => Some(passes::<sequences::Servers>(&job)),
+        #[cfg(feature = "servers")]
+        "follower" => Some(passes::<sequences::ThroughFollower>(&job)),
+        #[cfg(feature = "servers")]
+        "servers" => {
+            println!("On the leader:");
+            let on_leader = passes::<sequences::Servers>(&job);
+            println!("Through a follower:");
+            Some(passes::<sequences::ThroughFollower>(&job) && on_leader)
+        }
+        _ => None,
+    }
+}
+
+fn search(length: &str, options: &[String]) -> Option<Search> {
+    let mut search = Search::all(length.parse().ok().filter(|it| (1..=6).contains(it))?);
     for option in options.chunks(2) {
         match (option[0].as_str(), option.get(1)?) {
             ("--one-in", count) => search.one_in = count.parse().ok().filter(|it| *it > 0)?,
             ("--only", events) => search.only = events.split(',').map(str::to_owned).collect(),
+            ("--seed", seed) => search.seed = seed.parse().ok()?,
             ("--with", what) if what == "scaler" => search.has_scaler = true,
             ("--defect", name) if name == "never-promotes" => search.defect = Some(Defect::NeverPromotes),
             ("--defect", name) if name == "never-replaces" => search.defect = Some(Defect::NeverReplaces),
             _ => return None,
         }
     }
-    match cluster.as_str() {
-        "model" => Some(passes::<sequences::Model>(&search)),
-        #[cfg(feature = "servers")]
-        "leader" => Some(passes::<sequences::Servers>(&search)),
-        #[cfg(feature = "servers")]
-        "follower" => Some(passes::<sequences::ThroughFollower>(&search)),
-        #[cfg(feature = "servers")]
-        "servers" => {
-            println!("On the leader:");
-            let on_leader = passes::<sequences::Servers>(&search);
-            println!("Through a follower:");
-            Some(passes::<sequences::ThroughFollower>(&search) && on_leader)
-        }
-        _ => None,
-    }
+    Some(search)
 }
 
-fn passes<C: Cluster>(search: &Search) -> bool {
-    let summary = search.run::<C>();
-    print!("{summary}");
-    summary.has_passed(search.length)
+fn histories(count: &str, options: &[String]) -> Option<Histories> {
+    let (mut first, mut has_scaler) = (0_u64, false);
+    for option in options.chunks(2) {
+        match (option[0].as_str(), option.get(1)?) {
+            ("--seed", seed) => first = seed.parse().ok()?,
+            ("--with", what) if what == "scaler" => has_scaler = true,
+            _ => return None,
+        }
+    }
+    Some(Histories { seeds: first..first.checked_add(count.parse().ok()?)?, has_scaler })
+}
+
+fn passes<C: Cluster>(job: &Job) -> bool {
+    match job {
+        Job::Sequences(search) => {
+            let summary = search.run::<C>();
+            print!("{summary}");
+            summary.has_passed(search.length)
+        }
+        Job::Histories(histories) => {
+            let summary = histories.run::<C>();
+            print!("{summary}");
+            summary.have_histories_passed()
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Carries out events on a cluster, and tells the judge.
 
+mod incidents;
 mod scaling;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +10,14 @@ use autopilot::core::requests::{Request, Response};
 use autopilot::overrides::{LeaveResponse, OverrideRequest};
 use autopilot::{ServerAddress, ServerId};
 
-use crate::cluster::{Cluster, NAMES, Report, Shape, number};
+use crate::cluster::{Cluster, NAMES, Report, number};
 use crate::event::{Event, Gap, Name};
 use crate::healing::Healing;
-use crate::judge::{Judge, Outcome, Verdict, bars};
+use crate::judge::{Bar, Judge, Outcome, Verdict, bars};
+use crate::minimums::Minimums;
 use crate::promoter::Defect;
 use crate::scaler::{Boot, Scaler};
+use crate::setup::{Setup, Shape};
 
 const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -22,13 +25,18 @@ const fn seconds(seconds: u64) -> Duration {
 
 /// Until every server is stable, and the ledger says so.
 const WARM_UP: Duration = seconds(17);
+const BRIEF: Duration = seconds(6);
 /// Until a dead standby is removed.
 const SETTLED: Duration = seconds(30);
-/// Until a dead voter is removed.
-const ENDING: Duration = seconds(46);
+const MINUTES: Duration = seconds(150);
+/// From the report of its death until a voter is removed.
+const ENDING: Duration = seconds(41);
 const REST_MAX: Duration = seconds(30 * 60);
 const SHORT_REBOOT: Duration = seconds(10);
 const LONG_REBOOT: Duration = seconds(80);
+const ZONE_RESTART: Duration = seconds(8);
+const ZONE_OUTAGE: Duration = seconds(5 * 60);
+const ABSENCE: Duration = seconds(60 * 60);
 /// The time from an approval to the stop, and from that to the restart.
 const APPROVED_REBOOT: Duration = seconds(20);
 /// The length of a pause or a maintenance window.
@@ -44,16 +52,19 @@ pub(crate) struct Player<C> {
 /// What has happened so far, and what is still due.
 #[derive(Clone)]
 struct Script {
-    shape: Shape,
+    setup: Setup,
     defect: Option<Defect>,
     judge: Judge,
     healing: Healing,
+    minimums: Minimums,
     scaler: Option<Scaler>,
     addresses: BTreeMap<ServerId, ServerAddress>,
     /// The servers that an event has singled out.
     involved: BTreeSet<Name>,
     starts: BTreeMap<ServerId, Duration>,
     approved_stops: BTreeMap<ServerId, Duration>,
+    /// The running servers with a flaky link, and when that began.
+    flaky_since: BTreeMap<ServerId, Duration>,
     /// When the last reboot, pause or window ends.
     busy_until: Duration,
     /// When the last event ended, with its reboot, pause or window.
@@ -65,23 +76,26 @@ struct Script {
 }
 
 impl<C: Cluster> Player<C> {
-    pub(crate) fn new(shape: Shape, defect: Option<Defect>, is_verbose: bool) -> Verdict<Self> {
+    pub(crate) fn new(setup: Setup, defect: Option<Defect>, is_verbose: bool) -> Verdict<Self> {
+        let shape = setup.shape;
         let script = Script {
-            shape,
+            setup,
             defect,
             judge: Judge::new(shape),
-            healing: Healing::new(shape),
+            healing: Healing::new(setup),
+            minimums: Minimums::new(setup),
             scaler: None,
             addresses: shape.members().into_iter().map(|it| (it.id, it.address)).collect(),
             involved: BTreeSet::new(),
             starts: BTreeMap::new(),
             approved_stops: BTreeMap::new(),
+            flaky_since: BTreeMap::new(),
             busy_until: Duration::ZERO,
             eventful_until: Duration::ZERO,
             has_effect: false,
             is_verbose,
         };
-        let mut player = Self { cluster: C::new(shape, shape.promoter(shape.voters(), defect)), script };
+        let mut player = Self { cluster: C::new(setup, shape.promoter(shape.voters(), defect)), script };
         player.wait(WARM_UP)?;
         Ok(player)
     }
@@ -97,7 +111,7 @@ impl<C: Cluster> Player<C> {
     /// Returns the events that may come next. They aim at the leader, at each server that an earlier event involved,
     /// which includes the dead ones, and at one other voter and standby.
     pub(crate) fn events(&self) -> Vec<Event> {
-        let Script { judge, involved, shape, .. } = &self.script;
+        let Script { judge, involved, setup, .. } = &self.script;
         let other = |is_voter| {
             let members = judge.configuration.servers().iter().map(|it| &it.id);
             let mut others = members.filter(|id| **id != judge.leader && !involved.contains(id.as_str()));
@@ -106,15 +120,13 @@ impl<C: Cluster> Player<C> {
         let targets = [Some(&judge.leader), other(true), other(false)].into_iter().flatten();
         let mut events = Vec::new();
         for server in targets.map(|id| NAMES[number(id)]).chain(involved.iter().copied()) {
-            let requests = match shape {
+            let requests = match setup.shape {
                 // These differ from another cluster only in what becomes of a server that fails, and of its replacement.
                 Shape::NoLedger | Shape::Forgetful => Vec::new(),
                 Shape::Four | Shape::MinQuorum => vec![Event::Join, Event::SafeToStop(server)],
                 _ => Event::requests(server),
             };
-            let scaling =
-                [Event::LastCopy(server), Event::SlowStop(server), Event::Refresh(server), Event::Shrink];
-            let scaling = scaling.into_iter().filter(|_| self.script.scaler.is_some());
+            let scaling = Event::of_scaler(server).into_iter().filter(|_| self.script.scaler.is_some());
             for event in Event::incidents(server).into_iter().chain(requests).chain(scaling) {
                 if self.is_possible(event) && !events.contains(&event) {
                     events.push(event);
@@ -125,16 +137,26 @@ impl<C: Cluster> Player<C> {
     }
 
     fn is_possible(&self, event: Event) -> bool {
-        let Script { judge, addresses, scaler, shape, .. } = &self.script;
+        let Script { judge, addresses, scaler, setup, flaky_since, starts, .. } = &self.script;
         let runs = |name: Name| judge.running.contains_key(&ServerId::from(name));
         let owns_address = |name: Name| {
             let address = addresses.get(&ServerId::from(name));
             addresses.values().filter(|other| Some(*other) == address).count() == 1 || runs(name)
         };
+        let can_start = |name: Name| {
+            let id = ServerId::from(name);
+            let is_scalers = |it: &Scaler| it.terminated.contains(&id) || it.booting.contains_key(name);
+            !runs(name) && !flaky_since.contains_key(&id) && !scaler.as_ref().is_some_and(is_scalers)
+        };
         match event {
             Event::Crash(name)
             | Event::ShortReboot(name)
             | Event::LongReboot(name)
+            | Event::Absence(name)
+            | Event::ZoneRestart(name)
+            | Event::ZoneOutage(name)
+            | Event::FlakyLink(name)
+            | Event::StandIn(name)
             | Event::Admit(name)
             | Event::LastCopy(name)
             | Event::SlowStop(name)
@@ -142,12 +164,16 @@ impl<C: Cluster> Player<C> {
             Event::AddServer(name) | Event::AddInPlaceOf(name) | Event::AdmitInPlaceOf(name) => {
                 owns_address(name)
             }
-            Event::Move(name) => {
-                !runs(name) && scaler.iter().all(|it| !it.terminated.contains(&ServerId::from(name)))
+            Event::Move(name) => can_start(name),
+            Event::Repair(name) => {
+                let id = ServerId::from(name);
+                let has_moved =
+                    judge.configuration.server(&id).is_some_and(|it| it.address != addresses[&id]);
+                can_start(name) && owns_address(name) && !has_moved && !starts.contains_key(&id)
             }
             Event::Shrink => scaler.iter().any(|it| it.config.wanted_servers > Some(judge.target)),
-            Event::LowerTarget => shape.has_target() && judge.target > 1,
-            Event::RaiseTarget => shape.has_target(),
+            Event::LowerTarget => setup.shape.has_target() && judge.target > 1,
+            Event::RaiseTarget => setup.shape.has_target(),
             _ => true,
         }
     }
@@ -155,7 +181,9 @@ impl<C: Cluster> Player<C> {
     pub(crate) fn pass(&mut self, gap: Gap) -> Verdict {
         match gap {
             Gap::AtOnce => Ok(()),
+            Gap::Brief => self.wait(BRIEF),
             Gap::Settled => self.wait(SETTLED),
+            Gap::Minutes => self.wait(MINUTES),
             Gap::Expired => self.wait(C::EXPIRY),
         }
     }
@@ -176,6 +204,13 @@ impl<C: Cluster> Player<C> {
             Event::Crash(name) => self.stop(name, None),
             Event::ShortReboot(name) => self.stop(name, Some(SHORT_REBOOT)),
             Event::LongReboot(name) => self.stop(name, Some(LONG_REBOOT)),
+            Event::Absence(name) => self.stop(name, Some(ABSENCE)),
+            Event::Repair(name) => self.start(&name.into()),
+            Event::ZoneRestart(name) => self.stop_zone(name, ZONE_RESTART),
+            Event::ZoneOutage(name) => self.stop_zone(name, ZONE_OUTAGE),
+            Event::FlakyLink(name) => self.make_link_flaky(name),
+            Event::StandIn(name) => self.use_stand_in(name)?,
+            Event::Nothing => {}
             Event::LeaderChange => self.change_leader(Duration::ZERO)?,
             Event::SlowLedger => self.change_leader(LEDGER_DELAY)?,
             Event::RaiseTarget => self.set_target(self.script.judge.target + 2),
@@ -210,7 +245,8 @@ impl<C: Cluster> Player<C> {
                         .predecessors
                         .retain(|later, first| later.as_str() != name && first.as_str() != name);
                 }
-                self.script.addresses.insert(name.into(), format!("{name}-moved").into());
+                let address = format!("{}-moved", self.script.addresses[&ServerId::from(name)]);
+                self.script.addresses.insert(name.into(), address.into());
                 self.start(&name.into());
                 add(self.machine(name))
             }
@@ -247,9 +283,14 @@ impl<C: Cluster> Player<C> {
     fn request(&mut self, request: &Request) -> Verdict {
         self.await_leader()?;
         let (before, report_before) = (self.script.judge.clone(), self.cluster.report());
+        // Otherwise a change from before the outage may only now become visible.
+        let had_leader = self.cluster.leader().is_some();
         let reply = self.cluster.request(request.clone());
         self.trace(|| format!("{:?}", reply.result));
         self.script.healing.responded(request, Outcome::of(&reply), self.cluster.now());
+        if Outcome::of(&reply) != Outcome::Refused {
+            self.script.minimums.responded(request);
+        }
         // A bar holds from its acknowledgement, not during the wait for it.
         if reply.was_concurrent && matches!(reply.result, Ok(Response::Overrides(_) | Response::Stop(_))) {
             self.observe()?;
@@ -262,7 +303,7 @@ impl<C: Cluster> Player<C> {
         let has_changed = has_moved
             || judge.configuration.servers() != before.configuration.servers()
             || has_grown(&report_before, &report);
-        if outcome == Outcome::Refused && has_changed && !reply.was_concurrent {
+        if outcome == Outcome::Refused && has_changed && had_leader && !reply.was_concurrent {
             return Err(format!("a refused request changed something: {:?}", reply.result));
         }
         let has_departed =
@@ -307,8 +348,9 @@ impl<C: Cluster> Player<C> {
     /// Lets the cluster come to rest, and checks it. What the ledger must keep is checked after one more failover.
     pub(crate) fn finish(&mut self) -> Verdict {
         self.stay_busy(Duration::ZERO);
-        let ending = if self.script.scaler.is_some() { ENDING * 2 } else { ENDING };
-        let deadline = self.now() + REST_MAX;
+        let ending =
+            (self.script.setup.dead_after() + ENDING) * if self.script.scaler.is_some() { 2 } else { 1 };
+        let deadline = self.script.busy_until + REST_MAX;
         while self.now() < self.script.busy_until + ending {
             if self.now() > deadline {
                 return Err(
@@ -352,6 +394,7 @@ impl<C: Cluster> Player<C> {
             let due = |times: &BTreeMap<ServerId, Duration>| {
                 times.iter().find(|(_, at)| **at <= now).map(|(id, _)| id.clone())
             };
+            self.follow_links();
             while let Some(id) = due(&self.script.starts) {
                 self.start(&id);
             }
@@ -383,7 +426,16 @@ impl<C: Cluster> Player<C> {
         }
         let has_leader = leader.is_some();
         self.script.judge.observe(self.cluster.now(), leader)?;
-        self.script.healing.observe(&self.script.judge, has_leader)
+        if has_leader {
+            self.script.minimums.observe(&self.script.judge)?;
+        }
+        let verdict = self.script.healing.observe(&self.script.judge, has_leader);
+        if verdict.is_err() && self.script.is_verbose {
+            for decision in self.cluster.decisions() {
+                self.trace(|| decision.to_string());
+            }
+        }
+        verdict
     }
 
     fn change_leader(&mut self, ledger_delay: Duration) -> Verdict {
@@ -404,7 +456,7 @@ impl<C: Cluster> Player<C> {
         self.script.judge.target = target;
         self.script.has_effect = true;
         self.script.healing.delay(self.cluster.now());
-        self.cluster.set_promoter(self.script.shape.promoter(target, self.script.defect));
+        self.cluster.set_promoter(self.script.setup.shape.promoter(target, self.script.defect));
     }
 
     fn stop(&mut self, name: Name, downtime: Option<Duration>) {
@@ -412,10 +464,15 @@ impl<C: Cluster> Player<C> {
         self.script.starts.remove(&id);
         self.script.starts.extend(downtime.map(|time| (id.clone(), self.cluster.now() + time)));
         self.stay_busy(downtime.unwrap_or_default());
+        let is_flaky = self.script.flaky_since.remove(&id).is_some();
         if self.script.judge.running.contains_key(&id) {
             self.trace(|| format!("{id} stops"));
             self.script.judge.stopped(&id, self.cluster.report().tolerance);
             self.script.healing.stopped(&id, self.cluster.now(), &self.script.judge);
+            self.cluster.stop(&id);
+        } else if is_flaky {
+            self.script.judge.bars.remove(&(id.clone(), Bar::Hold));
+            self.cluster.set_cut_off(&id, false);
             self.cluster.stop(&id);
         }
     }
@@ -430,14 +487,19 @@ impl<C: Cluster> Player<C> {
     }
 
     fn start_new(&mut self, replaced: Option<Name>) -> (ServerId, ServerAddress) {
-        let name = NAMES.into_iter().find(|it| self.is_unused(it)).expect("there are enough names");
+        let name = self.unused_name();
         let address = replaced.map_or(name.into(), |replaced| {
             self.stop(replaced, None);
+            self.script.judge.told.insert(replaced.into());
             self.machine(replaced).1
         });
         self.script.addresses.insert(name.into(), address);
         self.start(&name.into());
         self.machine(name)
+    }
+
+    fn unused_name(&self) -> Name {
+        NAMES.into_iter().find(|it| self.is_unused(it)).expect("there are enough names")
     }
 
     fn is_unused(&self, name: Name) -> bool {

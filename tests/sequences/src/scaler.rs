@@ -6,9 +6,10 @@ use std::time::Duration;
 use autopilot::ServerId;
 use autopilot::capacity::{CapacityConfig, MissingServer};
 
-use crate::cluster::{NAMES, Report, Shape, number, tags};
+use crate::cluster::{NAMES, Report, number, tags};
 use crate::event::Name;
 use crate::judge::{DETECTION, Judge, Verdict};
+use crate::setup::Shape;
 
 /// Between a short and a long reboot. The default would hide what happens afterwards.
 const MISSING_AFTER: Duration = Duration::from_secs(20);
@@ -41,6 +42,11 @@ pub enum Boot {
     SameName,
     /// Likewise, with its address.
     SameAddress,
+}
+
+impl Boot {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Quick, Self::Slow, Self::WrongZone, Self::SameName, Self::SameAddress];
 }
 
 #[derive(Clone, Debug)]
@@ -138,6 +144,10 @@ impl Scaler {
     pub(crate) fn check_voters(&self, judge: &Judge, quiet_for: Duration) -> Verdict {
         let voters = judge.configuration.voters().map(|it| &it.id);
         let (listed, others): (Vec<_>, Vec<_>) = voters.partition(|id| self.terminating.contains_key(id));
+        // Without a stated size, a termination is an ordinary failure.
+        if self.config.wanted_servers.is_none() {
+            return Ok(());
+        }
         if listed.is_empty() || !others.iter().all(|id| judge.running.contains_key(id)) {
             return Ok(());
         }

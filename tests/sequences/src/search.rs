@@ -2,24 +2,19 @@
 //!
 //! An event that changes nothing is judged, but not continued: what could follow it also follows the shorter sequence.
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Shape};
+use crate::cluster::Cluster;
 use crate::event::{Event, Gap};
 use crate::judge::Verdict;
 use crate::player::Player;
 use crate::promoter::Defect;
 use crate::scaler::{Boot, Size};
+use crate::setup::{Setup, Shape};
+use crate::summary::{Summary, catch_panic, on_all_processors};
 
-/// How many failures of each kind are shown as tests.
-const SHOWN_MAX: usize = 8;
-/// How many failures of each kind get a line as soon as they are found.
-const LISTED_MAX: usize = 1_000;
 /// A cluster that cannot be copied is used again after events without effect, until they have taken this long.
 const REUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -27,19 +22,20 @@ const REUSE_MAX: Duration = Duration::from_millis(100);
 ///
 /// # Panics
 /// If a promise is broken.
-pub fn play<C: Cluster>(shape: Shape, events: &[(Gap, Event)]) {
-    if let Err(broken) = replay::<C>(shape, None, events, true).and_then(|mut player| player.finish()) {
+pub fn play<C: Cluster>(setup: impl Into<Setup>, events: &[(Gap, Event)]) {
+    if let Err(broken) = replay::<C>(setup.into(), None, events, true).and_then(|mut player| player.finish())
+    {
         panic!("{broken}");
     }
 }
 
 fn replay<C: Cluster>(
-    shape: Shape,
+    setup: Setup,
     defect: Option<Defect>,
     events: &[(Gap, Event)],
     is_verbose: bool,
 ) -> Verdict<Player<C>> {
-    let mut player = Player::new(shape, defect, is_verbose)?;
+    let mut player = Player::new(setup, defect, is_verbose)?;
     for (gap, event) in events {
         player.pass(*gap)?;
         player.play(*event)?;
@@ -52,8 +48,10 @@ fn replay<C: Cluster>(
 pub struct Search {
     /// The most events in a sequence.
     pub length: usize,
-    /// Of the longest sequences, only about one in this many is played. The sample is always the same.
+    /// Of the longest sequences, only about one in this many is played.
     pub one_in: u64,
+    /// Chooses that sample.
+    pub seed: u64,
     /// With 0 or 1, only every other first event is played, so that two searches can share a sample.
     pub half: Option<usize>,
     /// Unless it is empty, only the events whose names contain one of these texts are played.
@@ -64,20 +62,11 @@ pub struct Search {
     pub defect: Option<Defect>,
 }
 
-/// The result of a search.
-#[derive(Debug, Default)]
-pub struct Summary {
-    /// By length: how many sequences were played, and in how many the last event had an effect.
-    played: BTreeMap<usize, (usize, usize)>,
-    /// By broken promise: the number of failures, and the shortest ones as tests.
-    failures: BTreeMap<String, (usize, Vec<String>)>,
-}
-
 impl Search {
     /// Selects every sequence of up to this length, without a scaler or a defect.
     #[must_use]
     pub const fn all(length: usize) -> Self {
-        Self { length, one_in: 1, half: None, only: Vec::new(), has_scaler: false, defect: None }
+        Self { length, one_in: 1, seed: 0, half: None, only: Vec::new(), has_scaler: false, defect: None }
     }
 
     /// Plays the sequences on all processors.
@@ -87,25 +76,17 @@ impl Search {
     #[must_use]
     pub fn run<C: Cluster>(&self) -> Summary {
         let first_events = |(shape, path): (Shape, Vec<_>)| {
-            let player = replay::<C>(shape, self.defect, &path, false).expect("the cluster starts");
+            let player = replay::<C>(shape.into(), self.defect, &path, false).expect("the cluster starts");
             player.events().into_iter().map(move |event| (shape, path.clone(), event))
         };
         let mut queue: Vec<_> = self.beginnings::<C>().into_iter().flat_map(first_events).collect();
         if let Some(half) = self.half {
             queue = queue.into_iter().skip(half).step_by(2).collect();
         }
-        let queue = Mutex::new(queue);
-        let next = || queue.lock().expect("no thread panics").pop();
         let summary = Mutex::default();
-        std::thread::scope(|scope| {
-            for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-                scope.spawn(|| {
-                    while let Some((shape, path, event)) = next() {
-                        let mut branch = Branch { search: self, summary: &summary, shape, path };
-                        branch.try_each::<C>(None, Gap::AtOnce, vec![event]);
-                    }
-                });
-            }
+        on_all_processors(queue.into_iter().rev(), |(shape, path, event)| {
+            let mut branch = Branch { search: self, summary: &summary, shape, path };
+            branch.try_each::<C>(None, Gap::AtOnce, vec![event]);
         });
         summary.into_inner().expect("no thread panics")
     }
@@ -175,7 +156,7 @@ impl Branch<'_> {
             1 => {
                 let mut hasher = DefaultHasher::new();
                 format!("{:?}", (self.shape, &self.path, gap)).hash(&mut hasher);
-                hasher.finish().is_multiple_of(self.search.one_in)
+                hasher.finish() % self.search.one_in == self.search.seed % self.search.one_in
             }
             _ => true,
         }
@@ -185,62 +166,26 @@ impl Branch<'_> {
     fn after_gap<C: Cluster>(&self, copy: Option<Player<C>>, gap: Gap) -> Option<Player<C>> {
         self.judge::<C, _>(|| {
             let mut player =
-                copy.map_or_else(|| replay(self.shape, self.search.defect, &self.path, false), Ok)?;
+                copy.map_or_else(|| replay(self.shape.into(), self.search.defect, &self.path, false), Ok)?;
             player.pass(gap).map(|()| player)
         })
     }
 
     fn count(&self, has_effect: bool) {
-        let mut summary = self.summary.lock().expect("no thread panics");
-        let (all, effective) = summary.played.entry(self.length()).or_default();
-        *all += 1;
-        *effective += usize::from(has_effect);
+        self.summary.lock().expect("no thread panics").count_sequence(self.length(), has_effect);
     }
 
     /// Records a broken promise or a panic.
     fn judge<C, T>(&self, action: impl FnOnce() -> Verdict<T>) -> Option<T> {
-        let broken = match catch_unwind(AssertUnwindSafe(action)) {
-            Ok(Ok(result)) => return Some(result),
-            Ok(Err(broken)) => broken,
-            Err(_) => "a panic: see above".to_owned(),
-        };
-        let cluster = std::any::type_name::<C>().rsplit("::").next().unwrap_or_default();
-        let Self { shape, path, .. } = self;
-        let test =
-            format!("// {broken}\n#[test]\nfn found() {{\n    play::<{cluster}>({shape:?}, &{path:?});\n}}");
-        let mut summary = self.summary.lock().expect("no thread panics");
-        let promise = broken.split(':').next().unwrap_or_default();
-        let (count, tests) = summary.failures.entry(promise.to_owned()).or_default();
-        *count += 1;
-        // A long search should not keep its first results to itself.
-        if *count <= LISTED_MAX {
-            eprintln!("{promise}: {shape:?}, {path:?}");
+        let verdict = catch_panic(action);
+        if let Err(broken) = &verdict {
+            self.summary.lock().expect("no thread panics").record::<C>(
+                broken,
+                self.shape.into(),
+                &self.path,
+                None,
+            );
         }
-        tests.push(test);
-        tests.sort_by_key(String::len);
-        tests.truncate(SHOWN_MAX);
-        None
-    }
-}
-
-impl Summary {
-    /// Whether sequences of this length were played, and none broke a promise.
-    #[must_use]
-    pub fn has_passed(&self, length: usize) -> bool {
-        self.played.contains_key(&length) && self.failures.is_empty()
-    }
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for test in self.failures.values().flat_map(|(_, tests)| tests) {
-            writeln!(f, "{test}\n")?;
-        }
-        for (length, (all, effective)) in &self.played {
-            writeln!(f, "{all} sequences of length {length}; in {effective}, the last event had an effect")?;
-        }
-        self.failures
-            .iter()
-            .try_for_each(|(promise, (count, _))| writeln!(f, "FAILED {count} times: {promise}"))
+        verdict.ok()
     }
 }

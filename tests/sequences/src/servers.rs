@@ -4,7 +4,7 @@
 
 mod follower;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use autopilot::error::{AddServerError, ApplyError, OverrideError, PruneError, Re
 use autopilot::health::MemberReport;
 use autopilot::ledger::{Ledger, LedgerStateMachine, StoredLedger};
 use autopilot::overrides::Actor;
-use autopilot::plan::DryRunPlan;
+use autopilot::plan::{Decision, DryRunPlan};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Config, KnownServer, LogIndex, ManagedRaft,
     Overrides, Promoter, RaftApplication, RequestError, ServerAddress, ServerId, State,
@@ -30,9 +30,10 @@ use raft::{Configuration, Executor, Raft, Role, SnapshotWriter, StateMachine};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{Cluster, DEAD_AFTER, Reply, Report, Shape, Statements, number, tags};
+use crate::cluster::{Cluster, Reply, Report, Statements, number, tags};
 use crate::judge::Outcome;
 use crate::promoter::TestPromoter;
+use crate::setup::{Setup, Shape};
 
 /// Eight times the default, because heartbeats would take most of the processor time.
 const HEARTBEAT: Duration = Duration::from_millis(400);
@@ -44,11 +45,12 @@ pub type ThroughFollower = Servers<true>;
 /// A cluster of real servers. By default, every request goes directly to the leader's autopilot.
 #[derive(Debug)]
 pub struct Servers<const THROUGH_FOLLOWER: bool = false> {
-    shape: Shape,
+    setup: Setup,
     started_at: Instant,
     network: MemoryNetwork,
     disks: BTreeMap<ServerId, (MemoryLog, MemorySnapshots)>,
     running: BTreeMap<ServerId, ManagedRaft>,
+    cut_off: BTreeSet<ServerId>,
     shared: Arc<Mutex<Shared>>,
     runtime: Runtime,
 }
@@ -63,8 +65,20 @@ struct Shared {
 }
 
 impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
+    fn reachable(&self) -> impl DoubleEndedIterator<Item = &ManagedRaft> {
+        self.running.values().filter(|it| !self.cut_off.contains(it.raft().id()))
+    }
+
+    /// The network cuts links only to the addresses that it knows, so this must follow each start too.
+    fn cut_links(&self) {
+        self.network.heal();
+        for id in &self.cut_off {
+            self.network.isolate(self.running[id].raft().address().clone());
+        }
+    }
+
     fn leading(&self) -> Option<(&Raft, Autopilot)> {
-        let leaders = self.running.values().filter_map(|it| Some((it.raft(), it.supervisor().current()?)));
+        let leaders = self.reachable().filter_map(|it| Some((it.raft(), it.supervisor().current()?)));
         leaders
             .filter(|(raft, _)| raft.current_metrics().role == Role::Leader)
             .max_by_key(|(_, autopilot)| autopilot.term())
@@ -95,7 +109,7 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
         Shape::Forgetful,
     ];
 
-    fn new(shape: Shape, promoter: TestPromoter) -> Self {
+    fn new(setup: Setup, promoter: TestPromoter) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -110,15 +124,20 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
             ledger_readable_at: started_at,
         };
         let mut this = Self {
-            shape,
+            setup,
             started_at,
             network: MemoryNetwork::new(),
             disks: BTreeMap::new(),
             running: BTreeMap::new(),
+            cut_off: BTreeSet::new(),
             shared: Arc::new(Mutex::new(shared)),
             runtime,
         };
-        let members = shape.members();
+        if setup.round_trip_millis > 0 {
+            let one_way = setup.round_trip_millis / 2;
+            this.network.inject_faults(0, one_way..=one_way, 0);
+        }
+        let members = setup.shape.members();
         members.iter().for_each(|server| this.start(&server.id, &server.address));
         let first = this.running[&members[0].id].raft();
         this.complete(first.bootstrap(Configuration::new(members))).expect("the server is new");
@@ -151,9 +170,9 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
                 builder.executor(Executor::tasks(|_| Duration::ZERO)).log_store(log).snapshots(snapshots);
             let parts = builder.transport(self.network.transport(address.clone()));
             let server = ManagedRaft::start_with(parts, ledger.clone(), |raft| {
-                let inner = RaftApplication::new(raft, DEAD_AFTER).tags(tags);
-                let inner = if self.shape == Shape::NoLedger { inner } else { inner.ledger(ledger) };
-                let application = Application { inner, shape: self.shape, shared: Arc::clone(&self.shared) };
+                let inner = RaftApplication::new(raft, self.setup.dead_after()).tags(tags);
+                let inner = if self.setup.shape == Shape::NoLedger { inner } else { inner.ledger(ledger) };
+                let application = Application { inner, setup: self.setup, shared: Arc::clone(&self.shared) };
                 let autopilot =
                     Autopilot::builder(raft.clone(), application).clock(autopilot::testing::runtime_clock());
                 autopilot.fallback_voter_floor(VoterFloor::Three)
@@ -161,6 +180,7 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
             server.await.expect("the server starts")
         });
         self.running.insert(id.clone(), server);
+        self.cut_links();
     }
 
     fn set_name(&mut self, id: &ServerId, name: &str) {
@@ -170,6 +190,15 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
     fn stop(&mut self, id: &ServerId) {
         let server = self.running.remove(id).expect("the server runs");
         self.complete(server.raft().shutdown());
+    }
+
+    fn set_cut_off(&mut self, id: &ServerId, is_cut_off: bool) {
+        if is_cut_off {
+            self.cut_off.insert(id.clone());
+        } else {
+            self.cut_off.remove(id);
+        }
+        self.cut_links();
     }
 
     fn elect(&mut self, id: &ServerId, ledger_delay: Duration) {
@@ -225,7 +254,7 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
                 it.audit().await,
                 it.ledger().await,
                 it.rounds().await,
-                it.preview(config(self.shape), None).await,
+                it.preview(config(self.setup), None).await,
             );
             let _ = it.add_audit_note("note", "");
             it.plan().await.ok()
@@ -252,6 +281,10 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
             findings: autopilot.findings().to_vec(),
             ledger: is_readable.then(|| self.complete(ledger)).flatten(),
         }
+    }
+
+    fn decisions(&self) -> Vec<Decision> {
+        self.leading().map(|(_, it)| it.last_plan().decisions.clone()).unwrap_or_default()
     }
 
     fn write(&mut self) -> bool {
@@ -302,21 +335,21 @@ async fn send(autopilot: &Autopilot, request: Request) -> Result<Response, Reque
     }
 }
 
-fn config(shape: Shape) -> Config {
-    Config { last_contact_threshold: HEARTBEAT * 2, ..shape.config() }
+fn config(setup: Setup) -> Config {
+    Config { last_contact_threshold: HEARTBEAT * 2, ..setup.config() }
 }
 
 /// `RaftApplication`, with a ledger that may be slow to read.
 struct Application {
     inner: RaftApplication,
-    shape: Shape,
+    setup: Setup,
     shared: Arc<Mutex<Shared>>,
 }
 
 #[async_trait]
 impl ApplicationIntegration for Application {
     async fn config(&self) -> Option<Config> {
-        Some(config(self.shape))
+        Some(config(self.setup))
     }
 
     async fn capacity_config(&self) -> CapacityConfig {
@@ -342,7 +375,7 @@ impl ApplicationIntegration for Application {
     }
 
     async fn may_readmit(&self, id: &ServerId) -> bool {
-        self.shape != Shape::Forgetful && self.inner.may_readmit(id).await
+        self.setup.shape != Shape::Forgetful && self.inner.may_readmit(id).await
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

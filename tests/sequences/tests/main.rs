@@ -3,7 +3,7 @@
 use sequences::Event::*;
 use sequences::Gap::*;
 use sequences::Shape::*;
-use sequences::{Boot::*, Defect, Model, Search, Servers, Size::*, ThroughFollower, play};
+use sequences::{Boot::*, Defect, Histories, Model, Search, Servers, Setup, Size::*, ThroughFollower, play};
 
 #[test]
 fn sample_of_the_pairs_keeps_the_promises() {
@@ -15,6 +15,12 @@ fn sample_of_the_pairs_keeps_the_promises() {
 fn sample_of_the_pairs_keeps_the_promises_through_a_follower() {
     let summary = Search { one_in: 400, half: Some(1), ..Search::all(2) }.run::<ThroughFollower>();
     assert!(summary.has_passed(2), "{summary}");
+}
+
+#[test]
+fn sample_of_the_histories_keeps_the_promises() {
+    let summary = Histories { seeds: 0..2, has_scaler: false }.run::<Servers>();
+    assert!(summary.have_histories_passed(), "{summary}");
 }
 
 #[test]
@@ -146,4 +152,52 @@ fn surplus_server_is_reported_once_its_listing_has_expired() {
         (Settled, LongReboot("n2")),
     ];
     play::<Model>(Standby, &events);
+}
+
+#[test]
+fn one_promotion_pays_for_one_demotion() {
+    play::<Servers>(Setup { min_quorum: 5, ..FiveAndStandby.into() }, &[(AtOnce, ZoneRestart("n1"))]);
+}
+
+#[test]
+fn voters_whose_death_is_reported_late_stay_until_they_are_replaced() {
+    let setup = Setup { min_quorum: 0, only_when_replaced: true, dead_after_seconds: 30, ..MinQuorum.into() };
+    play::<Model>(setup, &[(AtOnce, Crash("n2")), (AtOnce, Crash("n3"))]);
+}
+
+#[test]
+fn repaired_server_takes_over_from_its_stand_in() {
+    play::<Model>(Stable, &[(AtOnce, StandIn("n3"))]);
+}
+
+#[test]
+fn zone_votes_again_once_its_link_is_repaired() {
+    play::<Model>(Zones, &[(AtOnce, FlakyLink("n2")), (Expired, Nothing)]);
+    play::<Model>(MinQuorum, &[(AtOnce, FlakyLink("n2")), (Expired, Nothing)]);
+}
+
+#[test]
+fn restarts_spend_no_removal_budget() {
+    let events = [(AtOnce, ZoneRestart("n2")), (Settled, ZoneRestart("n1")), (Settled, ZoneOutage("n2"))];
+    play::<Model>(MinQuorum, &events);
+}
+
+#[test]
+fn drained_voter_that_min_quorum_keeps_is_replaced() {
+    let events = [(AtOnce, Crash("n3")), (AtOnce, Drain("n3")), (AtOnce, Join)];
+    play::<Model>(
+        Setup { min_quorum: 4, ..Standby.into() },
+        &[&[(AtOnce, Join), (Settled, Leave("n2"))], &events[..]].concat(),
+    );
+}
+
+#[test]
+fn failed_voter_stays_within_the_floor_while_its_replacement_is_suspect() {
+    let events = [
+        (AtOnce, LeaderChange),
+        (AtOnce, FlakyLink("n3")),
+        (AtOnce, StandIn("n1")),
+        (Brief, ShortReboot("n4")),
+    ];
+    play::<Model>(FiveAndStandby, &events);
 }

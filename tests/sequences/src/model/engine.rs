@@ -1,4 +1,5 @@
-//! A model of Raft and of `RaftApplication`. Running members replicate at once, and an election takes a fixed time.
+//! A model of Raft and of `RaftApplication`. An election takes a fixed time. Running members replicate at once, but
+//! a new leader hears from them only after a round trip.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use autopilot::{
     ClusterError, ClusterView, KnownServer, LogIndex, NodeStatus, Server, ServerAddress, ServerId, Term, Time,
 };
 
-use crate::cluster::{DEAD_AFTER, tags};
+use crate::cluster::tags;
+use crate::setup::Setup;
 
 const ELECTION: Duration = Duration::from_millis(500);
 
@@ -22,6 +24,9 @@ pub(super) struct Engine {
     pub(super) last: EntryId,
     pub(super) configuration: Configuration,
     pub(super) names: BTreeMap<ServerId, Arc<str>>,
+    pub(super) round_trip: Duration,
+    dead_after: Duration,
+    elected_at: Time,
     configuration_index: LogIndex,
     machines: BTreeMap<ServerId, Machine>,
     /// When a leader last had a quorum.
@@ -33,6 +38,7 @@ pub(super) struct Engine {
 #[derive(Clone, Debug)]
 struct Machine {
     known: KnownServer,
+    /// Whether it runs, and is not cut off.
     is_running: bool,
     /// When it last responded to this leader, and the end of its log then.
     contact: Option<(Time, EntryId)>,
@@ -43,13 +49,17 @@ struct Machine {
 }
 
 impl Engine {
-    pub(super) fn new(members: &[Server], now: Time) -> Self {
+    pub(super) fn new(setup: Setup, now: Time) -> Self {
+        let members = setup.shape.members();
         let mut engine = Self {
             now,
             leader: None,
             last: EntryId { term: Term(1), index: LogIndex(1) },
-            configuration: Configuration::new(members.to_vec()),
+            configuration: Configuration::new(members.clone()),
             names: BTreeMap::new(),
+            round_trip: setup.round_trip(),
+            dead_after: setup.dead_after(),
+            elected_at: now,
             configuration_index: LogIndex(1),
             machines: BTreeMap::new(),
             led_at: now,
@@ -76,6 +86,15 @@ impl Engine {
         self.leader.take_if(|leader| leader == id);
     }
 
+    pub(super) fn reconnect(&mut self, id: &ServerId) {
+        self.machines.entry(id.clone()).and_modify(|it| it.is_running = true);
+    }
+
+    /// Returns when the leader has applied the entries of earlier terms: it must find the end of each log, and commit.
+    pub(super) fn caught_up_at(&self) -> Time {
+        self.elected_at + self.round_trip * 2
+    }
+
     pub(super) fn responds(&self, id: &ServerId, address: &ServerAddress) -> bool {
         let machine = &self.machines[id];
         machine.is_running && machine.known.address == *address
@@ -98,8 +117,10 @@ impl Engine {
             let first = self.live_voters().next().map(|it| it.id.clone());
             first.iter().for_each(|id| self.elect(id));
         }
+        let has_responses = self.now >= self.elected_at + self.round_trip;
         for (id, machine) in &mut self.machines {
             match self.configuration.server(id) {
+                Some(_) if !has_responses && self.leader.as_ref() != Some(id) => {}
                 Some(it) if machine.is_running && machine.known.address == it.address => {
                     machine.contact = Some((self.now, self.last));
                     if machine.followed != self.leader && self.leader.as_ref().is_some_and(|it| it != id) {
@@ -118,6 +139,7 @@ impl Engine {
             && self.live_voters().any(|it| it.id == *id)
         {
             self.leader = Some(id.clone());
+            self.elected_at = self.now;
             self.predecessor = self.machines[id].followed.clone();
             self.last.term = self.last.term.next();
             self.machines.values_mut().for_each(|it| (it.contact, it.seen_at) = (None, self.now));
@@ -143,6 +165,7 @@ impl Engine {
         };
         self.append();
         self.configuration_index = self.last.index;
+        self.advance(self.round_trip);
         let result = if self.commits() { Ok(Some(self.last.index)) } else { Err(unknown) };
         self.leader.take_if(|id| !self.configuration.is_voter(id));
         result
@@ -187,7 +210,7 @@ impl Engine {
     pub(super) fn known_servers(&self) -> Vec<KnownServer> {
         let known = |member: &Server| {
             let Machine { known, contact, seen_at, .. } = &self.machines[&member.id];
-            let is_dead = self.now.since(contact.map_or(*seen_at, |(at, _)| at)) >= DEAD_AFTER;
+            let is_dead = self.now.since(contact.map_or(*seen_at, |(at, _)| at)) >= self.dead_after;
             KnownServer {
                 node_status: if is_dead { NodeStatus::Failed } else { NodeStatus::Alive },
                 ..known.clone()

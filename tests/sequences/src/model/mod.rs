@@ -10,13 +10,14 @@ use autopilot::capacity::Capacity;
 use autopilot::core::requests::{Caller, Request};
 use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
-use autopilot::plan::DryRunPlan;
+use autopilot::plan::{Decision, DryRunPlan};
 use autopilot::{RequestError, ServerAddress, ServerId, State, Time};
 
 use self::engine::Engine;
 use self::task::{Task, World};
-use crate::cluster::{Cluster, Reply, Report, Shape, Statements};
+use crate::cluster::{Cluster, Reply, Report, Statements};
 use crate::promoter::TestPromoter;
+use crate::setup::{Setup, Shape};
 
 /// Far from zero, so that a ledger's times can be represented.
 const START: Time = Time::from_millis(1 << 36);
@@ -32,6 +33,9 @@ pub struct Model {
 impl Model {
     fn follow_leadership(&mut self) {
         if !self.task.as_ref().is_some_and(|task| task.leads(&self.world)) {
+            if let Some(task) = &mut self.task {
+                task.make_up_for_skipped_store(&mut self.world);
+            }
             self.task = self.world.engine.leader.clone().map(|id| Task::start(id, &mut self.world));
         }
     }
@@ -51,11 +55,11 @@ impl Cluster for Model {
         Shape::MinQuorum,
     ];
 
-    fn new(shape: Shape, promoter: TestPromoter) -> Self {
+    fn new(setup: Setup, promoter: TestPromoter) -> Self {
         Self {
             world: World {
-                engine: Engine::new(&shape.members(), START),
-                config: shape.config(),
+                engine: Engine::new(setup, START),
+                config: setup.config(),
                 promoter: Arc::new(promoter),
                 statements: None,
                 ledger: None,
@@ -100,6 +104,14 @@ impl Cluster for Model {
     fn stop(&mut self, id: &ServerId) {
         self.world.engine.stop(id);
         self.follow_leadership();
+    }
+
+    fn set_cut_off(&mut self, id: &ServerId, is_cut_off: bool) {
+        if is_cut_off {
+            self.stop(id);
+        } else {
+            self.world.engine.reconnect(id);
+        }
     }
 
     fn elect(&mut self, id: &ServerId, ledger_delay: Duration) {
@@ -147,6 +159,10 @@ impl Cluster for Model {
 
     fn report(&self) -> Report {
         self.task.as_ref().map(Task::report).unwrap_or_default()
+    }
+
+    fn decisions(&self) -> Vec<Decision> {
+        self.task.as_ref().map(Task::decisions).unwrap_or_default()
     }
 
     fn write(&mut self) -> bool {

@@ -13,7 +13,7 @@ use autopilot::core::{
 };
 use autopilot::ledger::Ledger;
 use autopilot::overrides::Actor;
-use autopilot::plan::{DryRunPlan, Plan};
+use autopilot::plan::{Decision, DryRunPlan, Plan};
 use autopilot::{
     Capabilities, ClusterError, Config, LogIndex, NodeStatus, Overrides, Promoter, RequestError, ServerId,
     ServerState, State, Time,
@@ -25,7 +25,7 @@ use crate::promoter::TestPromoter;
 
 const UPDATE: Duration = Duration::from_secs(2);
 const RECONCILE: Duration = Duration::from_secs(10);
-/// Short enough to keep the ledger recent.
+/// A safety net for a timer that no round announces.
 const REST_MAX: Duration = Duration::from_secs(50);
 
 /// What outlasts a leader.
@@ -51,6 +51,8 @@ pub(super) struct Task {
     rests_until: Time,
     /// The same for an update that only watches.
     watches_until: Time,
+    /// When a skipped reconciliation would last have stored the ledger.
+    skipped_store_at: Option<Time>,
     observed: Option<Arc<(Inputs, Evidence)>>,
     state: Arc<State>,
     plan: Plan,
@@ -70,11 +72,15 @@ impl Task {
             next_tick: now + UPDATE,
             rests_until: now,
             watches_until: now,
+            skipped_store_at: None,
             observed: None,
             state: Arc::default(),
             plan: Plan::default(),
             capacity: None,
         };
+        let wait = world.engine.caught_up_at().since(now).min(task.run.first_round_wait());
+        world.engine.advance(wait);
+        task.next_tick = task.next_tick + wait;
         task.round(world, Mode::Watch, |_| ());
         task
     }
@@ -97,7 +103,11 @@ impl Task {
     /// Whether the next update could neither see nor decide anything new. Most cannot, so the model skips them.
     fn is_idle(&self, World { engine, statements, .. }: &World) -> bool {
         let is_known = |it: &ServerState| match engine.responds(&it.id, &it.address) {
-            true => it.health.healthy && it.health.doubts.is_empty(),
+            // A round does not announce when a voter's stabilization time ends, which may raise the floor.
+            true => {
+                let is_settled = it.health.is_stable(self.state.server_stabilization_time, self.state.at);
+                it.health.healthy && it.health.doubts.is_empty() && (is_settled || !it.is_voter())
+            }
             // A round does not announce the end of a held voter's grace period.
             false => {
                 it.node_status == NodeStatus::Failed
@@ -121,8 +131,10 @@ impl Task {
             self.run.memory.last_state_at = Some(world.engine.now);
             if self.run.mode(world.engine.now) == Mode::Reconcile {
                 self.run.reconciled(world.engine.now);
+                self.skipped_store_at = world.engine.commits().then_some(world.engine.now);
             }
         } else {
+            self.make_up_for_skipped_store(world);
             self.run_loops(world, trigger);
         }
         if trigger == Trigger::Interval && self.leads(world) {
@@ -133,6 +145,14 @@ impl Task {
                     let _ = self.request(world, Request::Readmit(server), Caller::new(Actor::AUTOPILOT));
                 }
             }
+        }
+    }
+
+    /// Must precede any change of this task, and its end.
+    pub(super) fn make_up_for_skipped_store(&mut self, world: &mut World) {
+        if let Some(at) = self.skipped_store_at.take() {
+            world.ledger =
+                Some((Arc::new(self.run.export(&self.state, &self.overrides, &world.config, at)), at));
         }
     }
 
@@ -170,6 +190,7 @@ impl Task {
         caller: Caller,
     ) -> Result<Response, RequestError> {
         use requests::{Operation, Outcome};
+        self.make_up_for_skipped_store(world);
         self.overrides.expire(world.engine.now);
         let mut sequence = RequestSequence::new(request, caller, world.engine.view(&self.id));
         let mut outcome = Outcome::Done;
@@ -216,6 +237,10 @@ impl Task {
         Some((self.capacity.clone()?, Arc::clone(&self.state)))
     }
 
+    pub(super) fn decisions(&self) -> Vec<Decision> {
+        self.plan.decisions.clone()
+    }
+
     pub(super) fn report(&self) -> Report {
         let kept_out = self.run.memory.tombstones.values().filter(|it| !it.is_reversible());
         Report {
@@ -244,7 +269,7 @@ impl Task {
             reconciliation_enabled: true,
         };
         let (mut inputs, mut evidence) = self.run.observe(now, mode, gathered);
-        if !self.has_read_ledger && now >= world.ledger_readable_at {
+        if !self.has_read_ledger && now >= world.ledger_readable_at.max(world.engine.caught_up_at()) {
             self.has_read_ledger = true;
             if let Some((ledger, at)) = &world.ledger
                 && self
@@ -283,6 +308,7 @@ impl Task {
         let mut probing = Probing::begin(engine.now, &engine.view(&self.id), &Config::default(), purpose)
             .expect("it is not periodic");
         engine.append();
+        engine.advance(engine.round_trip);
         loop {
             engine.advance(probing.next_pause());
             probing.probe.observe(engine.now, &engine.view(&self.id));

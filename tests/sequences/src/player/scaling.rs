@@ -18,7 +18,7 @@ const SLOW_STOP: Duration = seconds(110);
 
 impl<C: Cluster> Player<C> {
     pub(super) fn begin_scaling(&mut self, size: Size, boot: Boot) -> Verdict {
-        let scaler = Scaler::new(self.script.shape, size, boot);
+        let scaler = Scaler::new(self.script.setup.shape, size, boot);
         self.cluster.state(Statements { capacity: scaler.config, ..Statements::default() });
         self.script.scaler = Some(scaler);
         self.wait(seconds(12))
@@ -83,7 +83,6 @@ impl<C: Cluster> Player<C> {
                 if scaler.terminated.insert(id.clone()) {
                     self.trace(|| format!("the scaler terminates {id}"));
                     scaler.terminate(id, &self.script.judge)?;
-                    self.script.judge.listed.insert(id.clone());
                     self.script.healing.delay(self.now());
                     self.script.involved.insert(NAMES[number(id)]);
                 }
@@ -103,13 +102,17 @@ impl<C: Cluster> Player<C> {
                 }
             }
         }
-        // A new server with the name or address of a listed one may be on the same machine.
-        for (later, first) in &scaler.predecessors {
-            if scaler.terminated.contains(first) {
-                self.script.judge.listed.insert(later.clone());
+        // Without a stated size, a listing bars nothing.
+        if scaler.config.wanted_servers.is_some() {
+            self.script.judge.listed.extend(scaler.terminated.iter().cloned());
+            // A new server with the name or address of a listed one may be on the same machine.
+            for (later, first) in &scaler.predecessors {
+                if scaler.terminated.contains(first) {
+                    self.script.judge.listed.insert(later.clone());
+                }
             }
+            self.script.judge.listed.extend(scaler.may_be_listed(&self.script.judge));
         }
-        self.script.judge.listed.extend(scaler.may_be_listed(&self.script.judge));
         self.finish_terminations(&mut scaler)?;
         self.script.scaler = Some(scaler);
         Ok(())
@@ -127,7 +130,7 @@ impl<C: Cluster> Player<C> {
 
     fn size_verdict(&self) -> Verdict {
         let Some(scaler) = &self.script.scaler else { return Ok(()) };
-        scaler.check_size(self.script.shape, &self.script.judge, &self.cluster.report())
+        scaler.check_size(self.script.setup.shape, &self.script.judge, &self.cluster.report())
     }
 
     /// Gives a new server the name or address of the one that it replaces, if the provider does that.

@@ -22,7 +22,7 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
     pub(super) fn follower(&self) -> Option<&ManagedRaft> {
         let (leader, _) = self.leading().filter(|_| THROUGH_FOLLOWER)?;
         let members = leader.configuration().configuration;
-        self.running.values().rfind(|server| {
+        self.reachable().rfind(|server| {
             let (id, address) = (server.raft().id(), server.raft().address());
             id != leader.id() && members.server(id).is_some_and(|it| it.address == *address)
         })
@@ -68,7 +68,9 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
 
     /// A server without data stops without asking, so only the direct request gets a promise for it.
     fn departing(&self, id: &ServerId) -> Option<&ManagedRaft> {
-        self.running.get(id).filter(|it| !it.raft().configuration().configuration.is_empty())
+        self.reachable()
+            .find(|it| it.raft().id() == id)
+            .filter(|it| !it.raft().configuration().configuration.is_empty())
     }
 
     fn join(&self, server: &ManagedRaft, follower: &ManagedRaft) -> Result<Response, ManagedError> {
