@@ -268,6 +268,10 @@ impl<R: RaftApi> Cluster for OpenRaftCluster<R> {
         R::capabilities()
     }
 
+    fn heartbeat_interval(&self) -> Option<Duration> {
+        self.raft.heartbeat_interval()
+    }
+
     async fn view(&self) -> Result<ClusterView, ClusterError> {
         let status = self.raft.status()?;
         let configuration = self.configuration(&status);

@@ -22,6 +22,11 @@ pub trait RaftApi: Clone + Send + Sync + 'static {
 
     fn capabilities() -> Capabilities;
 
+    /// `None` if this version reports no contacts, so that heartbeats do not matter.
+    fn heartbeat_interval(&self) -> Option<Duration> {
+        None
+    }
+
     /// Fails once the server has stopped or its core has panicked.
     fn status(&self) -> Result<RaftStatus<Self::Id, Self::Node>, ClusterError>;
 

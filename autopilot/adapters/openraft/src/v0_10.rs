@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use autopilot::membership::EntryId;
@@ -25,6 +26,10 @@ impl<C: TypeConfig, M: RaftStateMachine<C>> RaftApi for Raft<C, M> {
 
     fn capabilities() -> Capabilities {
         Capabilities { atomic: true, ..Capabilities::default() }
+    }
+
+    fn heartbeat_interval(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.config().heartbeat_interval))
     }
 
     fn status(&self) -> Result<RaftStatus<Self::Id, Self::Node>, ClusterError> {

@@ -14,24 +14,9 @@
 //! | the target of a leadership transfer can serve | `not-ready`, `low-disk-space`, `unreachable` |
 //! | a member that gets a new address does not respond at the old one, so a clone cannot take its place | `still-answers` |
 //!
-//! To check that nothing bypasses the gate, read:
+//! A change without a probe is refused (`unproven`), unless the engine cannot make one.
 //!
-//! | file | shows |
-//! |---|---|
-//! | `driver/calls/changes.rs` | autopilot's only calls that change the engine; each takes a permit |
-//! | `control/loops.rs` | an automatic step: a recent plan, a probe, the permit |
-//! | `requests/handler.rs` | the one function through which every request gets its permits |
-//! | `checklist.rs` | the other checks, and each exemption from them |
-//! | `guarantee.rs` | what debug builds assert of each permit |
-//!
-//! Two permits are issued without the requirements:
-//!
-//! * A caller forces the change. The node does so for a member's new address if Raft already connects to that.
-//! * Autopilot ends a joint configuration that was committed and then abandoned. That already needs a quorum of the new voters.
-//!
-//! Three changes do not go through autopilot, and none of them moves a vote. The node records that members have exchanged
-//! addresses, and lets any voter take over if a leader that is stopping finds no successor. The openraft adapter ends a joint
-//! configuration that an earlier leader has left.
+//! `docs/design/autopilot.md` lists the files that show that nothing bypasses the gate, and the changes that do not pass it.
 
 use std::borrow::Cow;
 
