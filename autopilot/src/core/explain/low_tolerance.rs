@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::core::safety::limits::VOTERS_KEPT;
 use crate::core::safety::listed;
+use crate::core::safety::voter_count::VOTERS_KEPT;
 use crate::model::{Action, Finding, Plan, Reason, ServerState, State};
 use crate::notes;
 

@@ -21,7 +21,7 @@ use raft_types::ServerId;
 use crate::core::input::contact::Contact;
 use crate::core::input::inputs::Inputs;
 use crate::core::safety::checks::Safety;
-use crate::core::safety::limits::VOTERS_KEPT;
+use crate::core::safety::voter_count::VOTERS_KEPT;
 use crate::model::{PlannedStep, Reason, ServerState, State, Step};
 
 /// How a server departs.

@@ -34,7 +34,7 @@ use raft_types::ServerId;
 use super::what_if;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
-use crate::core::safety::limits::VOTERS_KEPT;
+use crate::core::safety::voter_count::VOTERS_KEPT;
 use crate::core::safety::voter_count::fewest_as_tolerant;
 use crate::model::{Reason, ServerState, State};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};

@@ -20,8 +20,6 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
 use crate::model::{Config, Reason, ServerState, State, Step};
 
-/// The fewest voters that tolerate a failure.
-pub(crate) const VOTERS_KEPT: usize = 3;
 /// The rate limit on optional leadership transfers. It allows for one move and its reversal.
 pub(crate) const TRANSFERS_MAX: usize = 2;
 pub(crate) const TRANSFERS_WINDOW: Duration = Duration::from_secs(20 * 60);

@@ -12,10 +12,12 @@
 //! A cluster that is already below the floor or `min_quorum` must still replace a failed voter. Where that takes a promotion and
 //! then a demotion, the promotion pays for the demotion: the voters may fall back to their [`settled`] number.
 
-use super::limits::VOTERS_KEPT;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
 use crate::model::{Config, Reason, ServerState, State, VoterFloor};
+
+/// The fewest voters that tolerate a failure.
+pub(crate) const VOTERS_KEPT: usize = 3;
 
 /// How many servers should vote, and who says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use raft_types::ServerId;
 use super::flaps;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
-use crate::core::safety::limits::VOTERS_KEPT;
+use crate::core::safety::voter_count::VOTERS_KEPT;
 use crate::model::{Config, History, ServerState, State};
 
 /// After this much good health, the trouble is over. A failover loses a few seconds of it, and the wait must still end within
