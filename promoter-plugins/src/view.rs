@@ -33,10 +33,10 @@ impl View<'_> {
         self.overrides.is_some()
     }
 
-    /// Whether an operator override or its eligibility keeps the server from being promoted or made leader.
+    /// Whether an operator override, a listing or its eligibility keeps the server from being promoted or made leader.
     pub(crate) fn is_blocked(&self, server: &ServerState) -> bool {
         match (blocked_by(server), self.overrides) {
-            (Some(Reason::Ineligible { .. }), _) => true,
+            (Some(Reason::Ineligible { .. } | Reason::Listed { .. }), _) => true,
             (_, Some(overrides)) => overrides.is_blocked(&server.id, self.now),
             (reason, None) => matches!(
                 reason,

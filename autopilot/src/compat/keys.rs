@@ -1,11 +1,12 @@
 //! The reserved keys under which `State::details` holds the promoter's memory, its number of voters and whether the
-//! replicas differ, and `ServerState::details` a server's latency. Fields of their own would break programs that build
+//! replicas differ, and `ServerState::details` a server's latency and listing. Fields of their own would break programs that build
 //! these structs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_types::Time;
 use serde::{Serialize, Serializer};
 
 use crate::model::{Latency, LatencyStats, MemoryEntries, Metadata};
@@ -13,6 +14,7 @@ use crate::model::{Latency, LatencyStats, MemoryEntries, Metadata};
 const MEMORY_KEY: &str = "autopilot.promoter-memory";
 pub(crate) const REPLICAS_DIFFER: &str = "autopilot.replicas-differ";
 pub(crate) const VOTERS_WANTED: &str = "voters-wanted";
+const LISTED_UNTIL: &str = "autopilot.listed-until";
 
 const LATENCY_PREFIX: &str = "autopilot.latency.";
 const SYNC_TIME: &str = "autopilot.latency.sync-time";
@@ -25,7 +27,7 @@ const OUTLIER_CAUSE: &str = "autopilot.latency.outlier-cause";
 
 /// Returns whether autopilot added this detail, and not the promoter.
 pub(crate) fn is_reserved(key: &str) -> bool {
-    key == MEMORY_KEY || key == REPLICAS_DIFFER || is_latency(key)
+    key == MEMORY_KEY || key == REPLICAS_DIFFER || key == LISTED_UNTIL || is_latency(key)
 }
 
 pub(crate) fn read_promoter_memory(from: &BTreeMap<String, String>) -> MemoryEntries {
@@ -50,6 +52,14 @@ pub(crate) fn write_voters_wanted(voters: Option<usize>, into: &mut BTreeMap<Str
         None if read_voters_wanted(into).is_none() => None,
         None => into.remove(VOTERS_WANTED),
     };
+}
+
+pub(crate) fn read_listed_until(from: &BTreeMap<String, String>) -> Option<Time> {
+    from.get(LISTED_UNTIL)?.parse().ok().map(Time::from_nanos)
+}
+
+pub(crate) fn write_listed_until(until: Time, into: &mut BTreeMap<String, String>) {
+    into.insert(LISTED_UNTIL.to_owned(), until.as_nanos().to_string());
 }
 
 /// Leaves out the promoter's memory.

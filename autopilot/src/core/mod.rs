@@ -1,19 +1,21 @@
 //! The pure decision logic of the control loop. Each round maps [`Inputs`] and [`Evidence`] to a [`Round`]. This module
 //! reads no clock and does no I/O. *For authors of drivers, and for replay.*
 //!
-//! The source has seven stages, each of which uses only the earlier ones:
+//! The source has eight stages, each of which uses only the earlier ones:
 //!
 //! 1. `input`: what a round is given.
 //! 2. `safety`: what may never happen.
 //! 3. `update`: each server's health, and the state.
 //! 4. `reconcile`: promotions, demotions, removals and leadership transfers.
-//! 5. `explain`: explanations, events and findings.
-//! 6. `control`: runs rounds, and keeps what lasts between them.
-//! 7. `requests`: decides the requests of operators and applications.
+//! 5. `autoscaling`: which machines to start and to terminate.
+//! 6. `explain`: explanations, events and findings.
+//! 7. `control`: runs rounds, and keeps what lasts between them.
+//! 8. `requests`: decides the requests of operators and applications.
 //!
 //! Start with [`Round::decide`], and with [`Sequence`], which holds the update loop and the reconcile loop. [`Run`]
 //! carries state between rounds. The driver only carries out the operations that a sequence returns.
 
+pub(crate) mod autoscaling;
 pub(crate) mod control;
 pub(crate) mod explain;
 pub(crate) mod input;

@@ -9,6 +9,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::protocol::{ClusterHealth, Departed, Failure, Request};
+use crate::compat::reasons;
 use crate::driver::{Autopilot, Supervisor};
 use crate::model::{
     Actor, AddServerError, AddServerOutcome, ClusterError, LeaveResponse, NodeStatus, PruneError,
@@ -192,15 +193,19 @@ impl Leader {
     async fn health(&self) -> Result<ClusterHealth, Error> {
         // A leader that is cut off does not know yet that its state is wrong.
         self.raft.verify_leader().await.map_err(|error| Error::Declined(error.to_string()))?;
-        let (state, findings) = (self.autopilot.state(), self.autopilot.findings());
+        let (mut state, findings) = (self.autopilot.state(), self.autopilot.findings());
         if state.is_empty() || state.term != self.raft.current_metrics().term {
             return Err(Error::Declined(Reason::NoState.to_string()));
         }
+        reasons::rewrite_state(&mut state);
         Ok(ClusterHealth { age: self.autopilot.now().since(state.at), state, findings: findings.to_vec() })
     }
 
     async fn remove_dead_servers(&self) -> Result<PruneReport, Error> {
-        self.autopilot.remove_dead_servers().await.map_err(|PruneError::Request(error)| error.into())
+        let mut report =
+            self.autopilot.remove_dead_servers().await.map_err(|PruneError::Request(error)| error)?;
+        reasons::rewrite_report(&mut report);
+        Ok(report)
     }
 
     async fn stop(&self, server: &Peer) -> Result<(), Error> {

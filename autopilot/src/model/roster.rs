@@ -18,6 +18,10 @@ impl Roster {
         self.0.is_empty()
     }
 
+    pub(crate) fn removed(&self) -> impl Iterator<Item = &RosterEntry> {
+        self.0.values().filter(|entry| entry.phase == Phase::Removed)
+    }
+
     /// Returns what the next leader must know at once, and could not find out for itself.
     pub(crate) fn marks(&self) -> Vec<(ServerId, Option<UniqueWrites>, bool, bool)> {
         let marked =

@@ -255,7 +255,7 @@ impl ServerState {
         self.raft_state == RaftState::Nonvoter && self.is_stable(now) && !self.is_ruled_out()
     }
 
-    /// Whether an operator override or the promoter bars it from voting. After a round, that is recorded only for
+    /// Whether an operator override, a listing or the promoter bars it from voting. After a round, that is recorded only for
     /// non-voters.
     pub(crate) fn is_ruled_out(&self) -> bool {
         matches!(
@@ -267,6 +267,7 @@ impl ServerState {
                     | Reason::Drained { .. }
                     | Reason::Maintenance { .. }
                     | Reason::Leaving { .. }
+                    | Reason::Listed { .. }
             )
         )
     }
@@ -276,6 +277,11 @@ impl ServerState {
         self.blocked_by.as_ref().is_some_and(|blocked| {
             matches!(blocked.reason, Reason::NeverVotes { .. } | Reason::Ineligible { may_vote: false, .. })
         })
+    }
+
+    /// Returns until when an autoscaler may terminate its machine, if that was listed.
+    pub(crate) fn listed_until(&self) -> Option<Time> {
+        keys::read_listed_until(&self.details)
     }
 
     /// Reads the promoter's details about this server, as [`details`](crate::promoter::details) wrote them.

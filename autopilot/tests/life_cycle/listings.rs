@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use autopilot::capacity::{Capacity, CapacityConfig};
 use autopilot::overrides::LeaveResponse;
-use autopilot::{Config, Promoter, StablePromoter};
+use autopilot::{ClusterError, Config, EventKind, KnownServer, Promoter, Reason, StablePromoter};
 
 use super::Fleet;
-use crate::support::fakes::address;
-use crate::support::promoters::{proposing, take};
+use crate::support::fakes::{address, alive};
+use crate::support::promoters::{Zoned, proposing, take};
 use crate::support::{id, sleep_secs};
 
 /// Three voters, and the listed standbys n4 and n5.
@@ -43,10 +43,11 @@ async fn second_departure_does_not_count_on_listed_servers() {
     sleep_secs(12).await;
     let response = fleet.autopilot.leave("n3").await.unwrap();
     assert!(
-        matches!(&response, LeaveResponse::Needed { reason, .. } if reason.code() == "stop-hold"),
+        matches!(&response, LeaveResponse::Needed { reason, .. } if reason.code() == "listed"),
         "{response:?}"
     );
-    assert!(!fleet.autopilot.safe_to_stop("n3").await.unwrap().safe);
+    let reasons = fleet.autopilot.safe_to_stop("n3").await.unwrap().reasons;
+    assert_eq!(Vec::from_iter(reasons.iter().map(Reason::code)), ["quorum-after", "listed"]);
     assert!(fleet.autopilot.remove_server("n3").await.is_err());
     fleet.autopilot.drain("n3", "").await.unwrap();
     sleep_secs(30).await;
@@ -69,6 +70,49 @@ async fn listed_standby_is_no_fourth_voter_where_there_is_no_swap() {
     fleet.kill("n3", 60).await;
     assert!(!fleet.votes("n4") && !fleet.votes("n5"));
     assert_eq!(fleet.finding("surplus-servers"), "");
+    assert!(fleet.finding("low-tolerance").contains("n4 was listed for termination"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_swap_is_retried_at_the_reconcile_interval() {
+    let fleet = shrinking().await;
+    fleet.kill("n3", 0).await;
+    for tick in 0..1_400 {
+        fleet.cluster.fail_next(ClusterError::Unsupported { what: "swap" });
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        // By then, the dead voter's grace period is over.
+        assert!(tick < 1_000 || fleet.finding("low-tolerance").contains("was listed for termination"));
+    }
+    let attempts = fleet.application.events().iter().filter(|it| it.what == EventKind::Failed).count();
+    assert!((2..=12).contains(&attempts), "{attempts}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_servers_replace_dead_voters_but_never_form_a_quorum() {
+    let fleet = Fleet::start(5, 3, take(5)).await;
+    fleet.state_size(5).await;
+    fleet.kill("n5", 0).await;
+    fleet.kill("n4", 20).await;
+    assert_eq!(fleet.cluster.voters(), ["n1", "n2", "n3", "n6", "n7"].map(id));
+    fleet.kill("n3", 60).await;
+    assert!(fleet.votes("n3") && !fleet.votes("n8"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_voter_is_not_made_leader() {
+    let fleet = shrinking().await;
+    fleet.kill("n3", 8).await;
+    let error = fleet.autopilot.transfer_leadership(Some(id("n4"))).await.unwrap_err();
+    assert_eq!(error.code(), Some("listed"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn vote_is_handed_back_in_two_steps_where_there_is_no_swap() {
+    let fleet = shrinking().await;
+    fleet.kill("n3", 8).await;
+    fleet.cluster.atomic(false);
+    fleet.add("n6", 30).await;
+    assert_eq!(fleet.cluster.voters(), ["n1", "n2", "n6"].map(id));
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,13 +137,46 @@ async fn listing_bars_nothing_without_a_stated_size() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_server_on_a_listed_machine_waits_even_if_it_is_uncordoned() {
+async fn new_server_with_a_listed_name_waits_even_if_it_is_uncordoned() {
     let fleet = replaced(true).await;
-    fleet.autopilot.add_server("n9", address("n3")).await.unwrap();
-    fleet.revive("n9", 60).await;
+    fleet.autopilot.add_server("n9", address("n9")).await.unwrap();
+    fleet.application.know(KnownServer { name: "n3".into(), ..alive("n9") });
+    fleet.cluster.in_contact("n9");
+    sleep_secs(60).await;
     fleet.autopilot.uncordon("n9").await.unwrap();
     sleep_secs(15).await;
     assert!(fleet.has("n9") && !fleet.votes("n9"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_server_at_a_listed_address_votes() {
+    let fleet = replaced(true).await;
+    fleet.autopilot.add_server("n9", address("n3")).await.unwrap();
+    fleet.revive("n9", 30).await;
+    assert!(fleet.votes("n9"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_that_costs_a_zone_its_vote_is_a_finding() {
+    let one_per_zone = proposing(|input| {
+        let servers: Vec<_> = input.reliable_voters().chain(input.candidates()).collect();
+        let in_zone =
+            |zone: &str| servers.iter().copied().find(|it| it.meta.get("zone").is_some_and(|it| it == zone));
+        let mut wanted: Vec<_> = ["a", "b", "c"].into_iter().filter_map(in_zone).collect();
+        wanted.extend(servers.iter().filter(|it| it.is_voter() && !wanted.contains(it)).collect::<Vec<_>>());
+        input.changes_to(wanted.into_iter().take(3), "one in each zone")
+    });
+    let fleet = Fleet::start(3, 1, Zoned(one_per_zone)).await;
+    fleet.state_size(3).await;
+    for (server, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b"), ("n4", "c")] {
+        fleet.set_zone(server, zone);
+    }
+    sleep_secs(15).await;
+    let finding = fleet.finding("low-tolerance");
+    assert!(
+        finding.contains("domains is 0 and could be 1") && finding.contains("n4 was listed"),
+        "{finding}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

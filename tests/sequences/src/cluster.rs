@@ -15,9 +15,11 @@ use crate::promoter::TestPromoter;
 use crate::setup::{Setup, Shape};
 
 /// The servers' ids. Each is also the server's first address.
-pub(crate) const NAMES: [&str; 30] = [
+pub(crate) const NAMES: [&str; 60] = [
     "n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12", "n13", "n14", "n15", "n16",
-    "n17", "n18", "n19", "n20", "n21", "n22", "n23", "n24", "n25", "n26", "n27", "n28", "n29", "n30",
+    "n17", "n18", "n19", "n20", "n21", "n22", "n23", "n24", "n25", "n26", "n27", "n28", "n29", "n30", "n31",
+    "n32", "n33", "n34", "n35", "n36", "n37", "n38", "n39", "n40", "n41", "n42", "n43", "n44", "n45", "n46",
+    "n47", "n48", "n49", "n50", "n51", "n52", "n53", "n54", "n55", "n56", "n57", "n58", "n59", "n60",
 ];
 pub(crate) const ZONES: [&str; 3] = ["a", "b", "c"];
 

@@ -52,6 +52,8 @@ struct Record {
     stopped_at: Duration,
     is_stopped: bool,
     held_until: Duration,
+    /// When the hold ends if no leader sees the restart.
+    hold_expires_at: Duration,
     /// Whether it was down or no member when its stop was approved. No restart then ends the hold.
     is_held_to_the_end: bool,
     left_until: Duration,
@@ -157,6 +159,10 @@ impl Healing {
         self.better.as_ref().map(|(due, _)| *due + self.margin())
     }
 
+    pub(crate) fn may_flap(&self, id: &ServerId) -> bool {
+        self.record(id).stops >= FLAP_LIMIT
+    }
+
     fn margin(&self) -> Duration {
         MARGIN + self.setup.round_trip() * ROUND_TRIPS
     }
@@ -170,6 +176,9 @@ impl Healing {
     pub(crate) fn stopped(&mut self, id: &ServerId, now: Duration, judge: &Judge) {
         let record = self.records.entry(id.clone()).or_default();
         record.stops += 1;
+        if judge.is_overwhelmed || now < record.held_until {
+            record.held_until = record.held_until.max(record.hold_expires_at);
+        }
         (record.stopped_at, record.is_stopped, record.is_owed_vote) = (now, true, false);
         // Until the server is known to be down, a step may count on it and fail its probe.
         self.delay(now + DOWN_AFTER);
@@ -216,7 +225,7 @@ impl Healing {
         match request {
             Request::SafeToStop(id) | Request::PrepareStop(id) => {
                 let record = self.records.entry(id.clone()).or_default();
-                record.held_until = now + HOLD;
+                (record.held_until, record.hold_expires_at) = (now + HOLD, now + HOLD);
                 record.is_held_to_the_end = record.is_stopped || self.configuration.server(id).is_none();
             }
             // A server that leaves is held too. Only a leader that knows of that hold ends it when the server is added.
@@ -308,6 +317,7 @@ impl Healing {
         for record in self.records.values_mut() {
             record.elections += 1;
             record.held_until = extend(record.held_until);
+            record.hold_expires_at = extend(record.hold_expires_at);
             record.left_until = extend(record.left_until);
             record.maintained_until = extend(record.maintained_until);
             record.is_owed_vote &= self.setup.shape != Shape::NoLedger;

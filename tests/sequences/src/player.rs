@@ -296,6 +296,14 @@ impl<C: Cluster> Player<C> {
             self.observe()?;
         }
         self.script.judge.responded(request, &reply);
+        // The removal of a server that is down gives up its writes, as the finding about them says.
+        if let (Request::RemoveServer(id) | Request::Leave(id), Some(scaler)) =
+            (request, &mut self.script.scaler)
+            && Outcome::of(&reply) != Outcome::Refused
+            && !self.script.judge.running.contains_key(id)
+        {
+            scaler.last_copies.remove(id);
+        }
         self.await_leader()?;
         let (judge, report, outcome) = (&self.script.judge, self.cluster.report(), Outcome::of(&reply));
         judge.check_ledger(&report)?;

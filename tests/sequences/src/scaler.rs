@@ -3,22 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use autopilot::ServerId;
 use autopilot::capacity::{CapacityConfig, MissingServer};
+use autopilot::{ServerId, State};
 
 use crate::cluster::{NAMES, Report, number, tags};
 use crate::event::Name;
 use crate::judge::{DETECTION, Judge, Verdict};
-use crate::setup::Shape;
+use crate::setup::{Setup, Shape};
 
 /// Between a short and a long reboot. The default would hide what happens afterwards.
 const MISSING_AFTER: Duration = Duration::from_secs(20);
-/// No three events justify more machines.
+/// How many machines removals and growth can justify, besides one for each time that a server was missing.
 const QUOTA: usize = 7;
 /// How long a slow provider needs to terminate a machine. It outlasts two settled events.
 const SLOW_TERMINATION: Duration = Duration::from_secs(120);
 /// After how long the voters must have followed the last event.
 const REACTION: Duration = Duration::from_secs(30);
+const LISTED_UNTIL: &str = "autopilot.listed-until";
 
 /// Whether the operator states how many servers there should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +69,11 @@ pub(crate) struct Scaler {
     /// When each server last ran, and those that have been down for long enough to be missing.
     ran_at: BTreeMap<ServerId, Duration>,
     were_missing: BTreeSet<ServerId>,
+    /// An absence ends once a leader with a quorum has had time to see the server again.
+    absent_since: BTreeMap<ServerId, Duration>,
+    overwhelmed_at: Duration,
+    /// Each such time, as the server and the beginning of its absence.
+    absences: BTreeSet<(ServerId, Duration)>,
     /// Whether an operator has added a server, or changed how many are needed.
     pub(crate) is_bypassed: bool,
 }
@@ -88,6 +94,9 @@ impl Scaler {
             last_copies: BTreeSet::new(),
             ran_at: shape.members().into_iter().map(|it| (it.id, Duration::ZERO)).collect(),
             were_missing: BTreeSet::new(),
+            absent_since: BTreeMap::new(),
+            overwhelmed_at: Duration::ZERO,
+            absences: BTreeSet::new(),
             is_bypassed: false,
         }
     }
@@ -99,17 +108,29 @@ impl Scaler {
                 self.ran_at.insert(id.clone(), judge.now);
             }
         }
-        let overdue = self.ran_at.iter().filter(|(_, at)| **at + MISSING_AFTER <= judge.now);
-        self.were_missing.extend(overdue.map(|(id, _)| id.clone()));
+        if judge.is_overwhelmed {
+            self.overwhelmed_at = judge.now;
+        }
+        for (id, ran_at) in &self.ran_at {
+            if let Some(since) = judge.running.get(id) {
+                if self.overwhelmed_at.max(*since) + DETECTION <= judge.now {
+                    self.absent_since.remove(id);
+                }
+                continue;
+            }
+            let since = *self.absent_since.entry(id.clone()).or_insert(*ran_at);
+            if since + MISSING_AFTER <= judge.now {
+                self.were_missing.insert(id.clone());
+                self.absences.insert((id.clone(), since));
+            }
+        }
     }
 
-    /// Returns the removed servers whose replacement has joined. Their listing may be too short for the scaler to see.
-    pub(crate) fn may_be_listed(&self, judge: &Judge) -> Vec<ServerId> {
-        let is_member = |id: &ServerId| judge.configuration.server(id).is_some();
-        if !self.booting.keys().any(|name| is_member(&(*name).into())) {
-            return Vec::new();
-        }
-        self.were_missing.iter().filter(|id| !is_member(id)).cloned().collect()
+    /// Returns the missing servers that the cluster treats as listed. A listing may be too short for the scaler to see.
+    pub(crate) fn listed_unseen(&self, state: &State) -> Vec<ServerId> {
+        let is_listed =
+            |id: &&ServerId| state.server(id).is_some_and(|it| it.details.contains_key(LISTED_UNTIL));
+        self.were_missing.iter().filter(is_listed).cloned().collect()
     }
 
     /// Orders a machine, and returns its name. The name decides the zone.
@@ -124,8 +145,10 @@ impl Scaler {
             missing.tags.is_empty()
                 || (missing.tags == tags(&name.into()).into()) != (self.boot == Boot::WrongZone)
         };
-        let name =
-            NAMES.into_iter().find(|it| is_free(it) && is_placed(it)).filter(|_| self.started <= QUOTA);
+        let name = NAMES
+            .into_iter()
+            .find(|it| is_free(it) && is_placed(it))
+            .filter(|_| self.started <= QUOTA + self.absences.len());
         let name = name.ok_or_else(|| format!("the cluster does not stop asking: {missing:?}"))?;
         self.booting.insert(name, now + Duration::from_secs(if self.boot == Boot::Slow { 80 } else { 4 }));
         Ok(name)
@@ -148,10 +171,13 @@ impl Scaler {
         if self.config.wanted_servers.is_none() {
             return Ok(());
         }
+        let quorum = judge.configuration.quorum();
+        if listed.len() >= quorum {
+            return Err(format!("the listed voters are a quorum: {listed:?} vote beside {others:?}"));
+        }
         if listed.is_empty() || !others.iter().all(|id| judge.running.contains_key(id)) {
             return Ok(());
         }
-        let quorum = judge.configuration.quorum();
         let broken = if others.iter().filter(|id| !judge.is_held(id)).count() < quorum {
             "the quorum"
         } else if quorum > others.len() / 2 + 1 && quiet_for >= REACTION {
@@ -169,7 +195,12 @@ impl Scaler {
 
     fn check_listing(&self, id: &ServerId, judge: &Judge) -> Verdict {
         let is_successor = |later: &ServerId| {
-            number(later) > number(id) && self.first_on_machine(later) == self.first_on_machine(id)
+            // The name or address is this server's again once it runs and the later one was removed or terminated.
+            let is_given_up = judge.running.contains_key(id)
+                && (judge.removed.contains(later) || self.terminated.contains(later));
+            number(later) > number(id)
+                && self.first_on_machine(later) == self.first_on_machine(id)
+                && !is_given_up
         };
         let seems_to_run = self.ran_at.get(id).is_some_and(|at| judge.now < *at + DETECTION);
         // The cluster cannot know of a server before it has joined.
@@ -191,15 +222,19 @@ impl Scaler {
 
     /// Checks that a cluster at rest has its stated size. It cannot give back a voter, a barred server, or one that an
     /// operator may have plans for, and must then have a finding.
-    pub(crate) fn check_size(&self, shape: Shape, judge: &Judge, report: &Report) -> Verdict {
-        let Some(wanted) = self.config.wanted_servers.map(|it| it.max(judge.target)) else { return Ok(()) };
+    pub(crate) fn check_size(&self, setup: Setup, judge: &Judge, report: &Report) -> Verdict {
+        let Some(wanted) = self.config.wanted_servers.map(|it| it.max(judge.target).max(setup.min_quorum))
+        else {
+            return Ok(());
+        };
         let members = judge.configuration.servers().iter();
         let size = members.filter(|it| judge.running.contains_key(&it.id)).count();
         let may_be_last_copy = self.predecessors.values().any(|it| self.last_copies.contains(it));
         // Of several late machines, the cluster cannot tell whether each is one that it has asked for.
         let may_be_unasked =
             self.is_bypassed || (self.started > 1 && (self.boot == Boot::Slow || self.had_outage));
-        let may_keep = may_be_unasked || may_be_last_copy || !shape.has_target() || !judge.bars.is_empty();
+        let may_keep =
+            may_be_unasked || may_be_last_copy || !setup.shape.has_target() || !judge.bars.is_empty();
         let says_so = report.findings.iter().any(|it| it.code.starts_with("surplus-"));
         if size == wanted || (size > wanted && may_keep && says_so) {
             return Ok(());

@@ -8,7 +8,10 @@ use crate::source::{Source, words};
 
 /// Each root folder with all the modules directly in it, folders and files alike.
 pub(crate) const ORDERS: &[(&str, &[&str])] = &[
-    ("autopilot/src/core", &["input", "safety", "update", "reconcile", "explain", "control", "requests"]),
+    (
+        "autopilot/src/core",
+        &["input", "safety", "update", "reconcile", "autoscaling", "explain", "control", "requests"],
+    ),
     (
         "autopilot/src/driver",
         &["handle", "calls", "state", "task", "requests", "serve", "builder", "supervise"],

@@ -50,7 +50,13 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
 pub(crate) fn ready_learner(state: &State) -> Option<&ServerState> {
     let is_barred = |it: &ServerState| {
         it.blocked_by.as_ref().is_some_and(|it| {
-            matches!(it.reason, Reason::Cordoned { .. } | Reason::Drained { .. } | Reason::Ineligible { .. })
+            matches!(
+                it.reason,
+                Reason::Cordoned { .. }
+                    | Reason::Drained { .. }
+                    | Reason::Ineligible { .. }
+                    | Reason::Listed { .. }
+            )
         })
     };
     state.servers.values().find(|it| !it.is_voter() && it.health.healthy && !is_barred(it))

@@ -86,8 +86,15 @@ impl Preview {
         let (preview, inputs, plan) = DryRunPlan::simulate(inputs, evidence, promoter, true);
         let (settings, required) = (&Settings::of(&inputs, evidence), &promoter.requirements());
         let (inputs, state, plan) = (&inputs, &preview.state, &plan);
-        let round =
-            &super::roster::tracked::Tracked { inputs, evidence, settings, state, plan, required, config };
+        let round = &crate::core::autoscaling::tracked::Tracked {
+            inputs,
+            evidence,
+            settings,
+            state,
+            plan,
+            required,
+            config,
+        };
         roster.update(round);
         Self { capacity: roster.capacity(round), ..preview }
     }

@@ -29,7 +29,7 @@ use std::time::Duration;
 use raft_types::{ServerId, Time};
 
 use super::clock::{given_times, shift, shift_history, shift_overrides, shifted_memory};
-use super::roster::unique_writes::recovered_as;
+use super::unique_writes::recovered_as;
 use crate::compat;
 use crate::core::input::hash::fnv;
 use crate::core::input::inputs::Inputs;

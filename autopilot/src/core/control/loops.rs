@@ -308,7 +308,7 @@ impl Sequence {
                 run.reconciled(latest.now);
                 // If this leader fails after a promotion, the next one must know whom that replaces.
                 let store =
-                    (latest.plan.step.is_some() && run.has_unstored_mark).then_some(Operation::StoreLedger);
+                    (latest.plan.step.is_some() && run.has_unstored_mark()).then_some(Operation::StoreLedger);
                 (latest.plan.step.clone().map_or(Reconcile::Idle, Reconcile::Check), store)
             }
             Reconcile::Check(planned) => self.check(planned, run, latest),

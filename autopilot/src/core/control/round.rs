@@ -5,6 +5,7 @@
 use raft_types::Time;
 use serde::{Deserialize, Serialize};
 
+use crate::core::autoscaling::last_resort::LastResort;
 use crate::core::explain::blocked_by;
 use crate::core::explain::events::{self, RoundEvent};
 use crate::core::input::evidence::Evidence;
@@ -54,7 +55,6 @@ impl Round {
         let config = Settings::of(inputs, evidence);
         let (mut state, mut history) = update(inputs, evidence, &config, &mut promoter, buffers);
         let plan = reconcile(inputs, evidence, &config, &state, &history, &mut promoter);
-        blocked_by::unmark_unwanted(inputs, &config, &mut state, &mut promoter);
         let promotion_at =
             blocked_by::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut promoter);
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
@@ -97,7 +97,7 @@ fn update(
         if let Some(memory) = promoter.remember(&input).filter(|it| *it != evidence.promoter_memory) {
             state.set_promoter_memory(&memory);
             // Eligibility may depend on the memory.
-            state::mark_blocked(inputs, evidence, config, &mut state, promoter);
+            state::mark_blocked(inputs, config, &mut state, promoter);
         }
     }
     flap_exemption::exempt_needed_standbys(inputs, config, &history, &mut state, promoter);
@@ -117,26 +117,23 @@ fn reconcile(
     let safety = &Safety::new(inputs, evidence, config, state);
     let input = &inputs.promoter_input(config, state);
     let suspension = suspension::reason(history.suspended, inputs.now);
-    let mut proposed = proposed_changes::candidates(inputs, input, safety, promoter);
+    let proposal = proposed_changes::candidates(inputs, input, safety, promoter);
     let removal = &RemovalRules::new(inputs, input, safety, promoter);
     let removals = removal.removals(promoter);
-    let failed = FailedVoters { inputs, input, safety, removal, suspension: suspension.as_ref() };
-    let drain_swap = drain::swap(input, safety, &proposed);
-    let replacement = failed.replace(&mut proposed, promoter);
-    proposed_changes::refuse_listed_promotion(inputs, input, safety, &mut proposed);
-    let mut demotions = failed.demote(promoter);
-    demotions.retain(|demotion| !proposed.iter().chain(&removals).any(|other| other.covers(demotion)));
-    let optional = OutlierRules { inputs, input, safety, promoter }.candidates(&proposed);
+    let failed = &FailedVoters { inputs, input, safety, removal, suspension: suspension.as_ref() };
 
-    let mut candidates = faulty_leader::transfer(input, safety, promoter);
-    let replacement = drain_swap.or(replacement);
-    candidates.extend(replacement.clone());
-    let others = [drain::drains(input, safety, &proposed, promoter), proposed, demotions, optional, removals];
-    for candidate in others.into_iter().flatten() {
-        // The last step of a replacement may be among these too.
-        if replacement.as_ref().is_none_or(|first| !first.is_same_step(&candidate)) {
-            candidates.push(candidate);
-        }
-    }
+    // These take the proposal as the promoter has made it.
+    let replacement = drain::swap(input, safety, &proposal).or_else(|| failed.replace(&proposal, promoter));
+    let last_resort = LastResort { failed, proposal: &proposal }.candidates(promoter);
+    let first_step = failed.first_step(&proposal, promoter);
+    let proposed = proposed_changes::beside_failed_voters(inputs, input, proposal, &first_step);
+
+    let demotions = failed.demote([&proposed, &removals], promoter);
+    let optional = OutlierRules { inputs, input, safety, promoter }.candidates(&proposed);
+    let transfer = faulty_leader::transfer(input, safety, promoter);
+    let drains = drain::drains(input, safety, &proposed, promoter);
+
+    let others = [last_resort, drains, proposed, demotions, optional, removals];
+    let candidates = plan::in_order(transfer, replacement.as_ref(), others);
     plan::plan(inputs, evidence, config, state, candidates, suspension.as_ref(), promoter)
 }

@@ -1,64 +1,46 @@
 //! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
 //! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
+//!
+//! Each file of this module keeps the state of one subject.
 
 mod changes;
+mod cool_downs;
 mod ledger;
+mod responses;
 mod roster;
+mod schedule;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_types::{LogIndex, ServerId, Term, Time};
+use raft_types::{Configuration, LogIndex, ServerId, Term, Time};
 
+use self::cool_downs::CoolDowns;
+use self::ledger::Storage;
+use self::responses::Responses;
+use self::roster::Members;
+use self::schedule::Schedule;
+pub use self::schedule::Trigger;
+use self::transfers::Transfers;
 use super::measurements::Measurements;
-use super::roster::unique_writes::recovered_as;
 use super::round::Round;
 use super::stop_holds::StopHolds;
-use super::wake::{Latest, Wake};
-use crate::core::input::contact::may_be_running;
+use crate::core::autoscaling::state::Autoscaling;
 use crate::core::input::evidence::{Evidence, witnesses};
-use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode};
-use crate::core::input::settings::Settings;
-use crate::core::reconcile::faulty_leader;
+use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::safety::probe::Probe;
-use crate::core::safety::{limits, voter_count};
-use crate::core::update::{progress, returning};
+use crate::core::safety::voter_count;
+use crate::core::update::progress;
 use crate::model::{
-    Action, Capabilities, CapacityConfig, ChosenModes, ClusterError, ClusterView, Config, Finding,
-    HealthReason, History, KnownServer, Latency, Listings, MemberReport, MemoryEntries, Modes, NodeStatus,
-    Overrides, Performed, Plan, PlannedStep, Reason, Roster, ServerState, ServerStats, State, Step,
-    Tombstone, VoterFloor, Witnesses,
+    Capabilities, ClusterView, HealthReason, History, Latency, MemberReport, MemoryEntries, NodeStatus,
+    Overrides, ServerState, ServerStats, State, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
 const AGE_MAX_INTERVALS: u32 = 3;
-/// The minimum number of reconcile intervals before a failed step is retried (its cool-down), so that other steps get a
-/// turn.
-const COOL_DOWN_INTERVALS: u32 = 2;
-/// The maximum number of steps in cool-down, far more than can fail within one cool-down period. Beyond it the oldest
-/// is dropped.
-const COOL_DOWNS_MAX: usize = 64;
-/// The bounds of the time between two periodic probes, which otherwise is the reconcile interval.
-const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(5);
-const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long a new leader waits for the first responses from the other servers.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
-/// The poll interval while a server that rejoined after its removal is awaiting promotion.
-const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The shortest pause before an extra update.
-const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
-
-/// Why an update runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Trigger {
-    /// The update interval has passed.
-    Interval,
-    /// A step may have become possible, or the leader is faulty.
-    Repair,
-    /// A server that rejoined after its removal is awaiting promotion.
-    Return,
-}
 
 /// The state that one autopilot run carries between rounds.
 ///
@@ -71,51 +53,28 @@ pub struct Run {
     /// The history from the last round. Empty while a round is in progress.
     pub memory: History,
     term: Term,
-    update_interval: Duration,
-    reconcile_interval: Duration,
-    config: Option<Config>,
-    pub(crate) chosen_modes: ChosenModes,
-    /// The application's latest list of servers.
-    known: KnownServers,
-    known_at: Time,
-    cool_downs: Vec<CoolDown>,
-    next_reconcile: Time,
-    last_probe: Time,
-    stop_holds: StopHolds,
-    /// `None` if the mode `fast_repair` is off.
-    wake: Option<Wake>,
     /// Whether the engine and the configuration of the last round let a failed voter's vote move before its removal.
     moves_votes: bool,
-    /// See [`Evidence::settled_voters`].
-    settled_voters: Option<usize>,
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
-    ledger_stored_at: Time,
-    /// Whether an override, a hold or a requested removal has changed since then.
-    pub(crate) has_unstored_promise: bool,
-    /// The tombstone of a removal that is about to be submitted.
-    pub(crate) next_tombstone: Option<Tombstone>,
+    carried: Carried,
+    responses: Responses,
     measurements: Measurements,
-    /// When leadership last moved away from a healthy leader, oldest first.
-    transfers: Vec<Time>,
-    /// Whether the last of those is this leader's own attempt.
-    is_transferring: bool,
-    pub(crate) promoter_memory: MemoryEntries,
-    pub(crate) roster: Roster,
-    listings: Listings,
-    /// The servers that are not listed yet, because the next leader would not know of it.
-    unstored_listings: Vec<ServerId>,
-    /// Whether the ledger was stored since the last of those was added.
-    are_listings_stored: bool,
-    /// Whether the roster's [marks](Roster::marks) have changed since the ledger was stored.
-    pub(super) has_unstored_mark: bool,
-    recovered_as: Option<u64>,
-    /// The application's last valid one, and whether that was its latest response.
-    pub(crate) capacity_config: CapacityConfig,
-    is_capacity_configured: bool,
-    roster_findings: Vec<Finding>,
-    /// The position in the rotation of calls to removed servers.
-    calls: usize,
+    schedule: Schedule,
+    cool_downs: CoolDowns,
+    transfers: Transfers,
+    stop_holds: StopHolds,
+    storage: Storage,
+    members: Members,
+    autoscaling: Autoscaling,
+}
+
+/// The results of a round that the next one needs beside its history, also under another leader.
+#[derive(Clone, Debug, Default)]
+struct Carried {
+    /// See [`Evidence::settled_voters`].
+    settled_voters: Option<usize>,
+    promoter_memory: MemoryEntries,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::record_responses`].
@@ -152,53 +111,19 @@ impl Run {
         Self {
             memory: History::default(),
             term,
-            update_interval: update,
-            reconcile_interval: reconcile,
-            config: None,
-            chosen_modes: ChosenModes::default(),
-            known: KnownServers::default(),
-            known_at: now,
-            cool_downs: Vec::new(),
-            next_reconcile: now + reconcile,
-            last_probe: now,
-            stop_holds: StopHolds::default(),
-            wake: None,
             moves_votes: false,
-            settled_voters: None,
             may_write: false,
-            ledger_stored_at: Time::ZERO,
-            has_unstored_promise: false,
-            next_tombstone: None,
+            carried: Carried::default(),
+            responses: Responses::default(),
             measurements: Measurements::default(),
-            transfers: Vec::new(),
-            is_transferring: false,
-            promoter_memory: MemoryEntries::default(),
-            roster: Roster::default(),
-            listings: Listings::default(),
-            unstored_listings: Vec::new(),
-            are_listings_stored: false,
-            has_unstored_mark: false,
-            recovered_as: None,
-            capacity_config: CapacityConfig::default(),
-            is_capacity_configured: true,
-            roster_findings: Vec::new(),
-            calls: 0,
+            schedule: Schedule::new(now, update, reconcile),
+            cool_downs: CoolDowns::default(),
+            transfers: Transfers::default(),
+            stop_holds: StopHolds::default(),
+            storage: Storage::default(),
+            members: Members::default(),
+            autoscaling: Autoscaling::default(),
         }
-    }
-
-    /// Enables or disables fast repair (see [`Builder::fast_repair`](crate::Builder::fast_repair)), before the
-    /// first round. The caller must use [`Run::extra_update`] and [`Run::check_repair`].
-    #[must_use]
-    pub fn with_fast_repair(mut self, enabled: bool) -> Self {
-        self.wake = enabled.then(|| Wake::new(self.known_at, self.update_interval, self.reconcile_interval));
-        self
-    }
-
-    /// See [`Builder::fallback_voter_floor`](crate::Builder::fallback_voter_floor).
-    #[must_use]
-    pub const fn with_fallback_voter_floor(mut self, mode: VoterFloor) -> Self {
-        self.chosen_modes.fallback_voter_floor = Some(mode);
-        self
     }
 
     /// The term in which it was started.
@@ -210,7 +135,7 @@ impl Run {
     /// Returns the maximum age of a measurement or an application response: three update intervals.
     #[must_use]
     pub const fn age_max(&self) -> Duration {
-        self.update_interval.saturating_mul(AGE_MAX_INTERVALS)
+        self.update_interval().saturating_mul(AGE_MAX_INTERVALS)
     }
 
     pub(crate) const fn history(&self) -> &History {
@@ -221,10 +146,6 @@ impl Run {
         &mut self.memory
     }
 
-    pub(crate) const fn update_interval(&self) -> Duration {
-        self.update_interval
-    }
-
     pub(crate) const fn may_write(&self) -> bool {
         self.may_write
     }
@@ -232,7 +153,7 @@ impl Run {
     /// Returns how long to keep repeating the first round while [`Run::is_first_round_complete`] is false.
     #[must_use]
     pub fn first_round_wait(&self) -> Duration {
-        FIRST_CONTACT_WAIT.min(self.update_interval / 2)
+        FIRST_CONTACT_WAIT.min(self.update_interval() / 2)
     }
 
     /// Returns whether a first round can be published. A newly elected leader has had no responses yet, so it waits
@@ -242,110 +163,6 @@ impl Run {
         // The engine may report the election before its view shows the result.
         let outdated = view.term < self.term || (view.term == self.term && view.leader.is_none());
         !outdated && (caught_up || !view.leads_in(self.term)) && all_responded(state)
-    }
-
-    /// If an update is needed before the update interval has passed, returns the delay until then and the cause.
-    #[must_use]
-    pub fn early_update(
-        &self,
-        state: &State,
-        plan: &Plan,
-        overrides: &Overrides,
-        now: Time,
-    ) -> Option<(Duration, Trigger)> {
-        let mut decisions = plan.decisions.iter();
-        let must_transfer = faulty_leader::cause(state).is_some()
-            && decisions.any(|it| it.action == Action::Transfer && it.reason == Reason::NextRound);
-        let urgent = (must_transfer.then_some(now))
-            .or_else(|| self.extra_update(state, plan, overrides))
-            .map(|at| (at.since(now).max(EXTRA_UPDATE_DELAY_MIN), Trigger::Repair));
-        let returned = self.awaits_vote(state, now).then_some((REJOIN_POLL_INTERVAL, Trigger::Return));
-        urgent.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
-    }
-
-    /// Returns the mode of the next round.
-    #[must_use]
-    pub fn mode(&self, now: Time) -> Mode {
-        if now >= self.next_reconcile { Mode::Reconcile } else { Mode::Watch }
-    }
-
-    /// Records a reconciliation and schedules the next one an interval later.
-    pub fn reconciled(&mut self, now: Time) {
-        self.next_reconcile = now + self.reconcile_interval;
-        self.record_deferral(None);
-    }
-
-    pub(super) fn record_deferral(&mut self, step: Option<&Step>) {
-        if let Some(wake) = &mut self.wake {
-            wake.record_deferral(step);
-        }
-    }
-
-    /// Makes the next update a reconcile, because the members or the overrides have changed. With fast repair, that
-    /// update also runs early.
-    pub fn reconcile_soon(&mut self, now: Time) {
-        self.reconcile_at_next_update(now);
-        if let Some(wake) = &mut self.wake {
-            wake.record_change(now);
-        }
-    }
-
-    pub(super) const fn reconcile_at_next_update(&mut self, now: Time) {
-        self.next_reconcile = now;
-    }
-
-    /// Returns whether a removed server whose vote is needed has just rejoined, so that the next reconciliation should
-    /// run early.
-    #[must_use]
-    pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
-        self.config
-            .as_ref()
-            .is_some_and(|config| returning::needs_early_reconcile(self.history(), config, state, now))
-    }
-
-    /// Makes the next update a reconcile if the leader should transfer leadership because it is unhealthy.
-    pub fn check_leader(&mut self, state: &State) {
-        if faulty_leader::cause(state).is_some() {
-            self.reconcile_at_next_update(state.at);
-        }
-    }
-
-    /// Returns when to run an update ahead of schedule, because a step may then be possible. `state` and `plan` are those
-    /// of the latest round. The time may have passed.
-    #[must_use]
-    pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
-        let wake = self.wake.as_ref().filter(|_| self.may_wake())?;
-        wake.next_update(Latest { state, plan, overrides, history: &self.memory })
-    }
-
-    /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a step
-    /// waits for nothing else. It postpones a reconcile while a voter that was approved to stop restarts, until that voter
-    /// has been unhealthy for one and a half reconcile intervals.
-    pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
-        let may_wake = self.may_wake();
-        let Some(wake) = &mut self.wake else { return };
-        let latest = Latest { state, plan, overrides, history: &self.memory };
-        if wake.begin_update(latest, now) && may_wake {
-            self.next_reconcile = now;
-        } else if self.moves_votes && wake.awaits_restart(latest) {
-            self.next_reconcile = self.next_reconcile.max(now + self.update_interval / 2);
-        }
-    }
-
-    /// Without `removal.swap`, autopilot keeps the pace of hashicorp/raft-autopilot.
-    fn may_wake(&self) -> bool {
-        self.may_write && self.config().is_some_and(|config| config.removal.swap)
-    }
-
-    /// Returns whether the periodic probe is due, and if so schedules the next one.
-    pub fn probe_due(&mut self, now: Time) -> bool {
-        let interval = self.reconcile_interval.clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
-        // Updates are not exactly periodic, and missing one would add a whole update interval.
-        let due = now.since(self.last_probe) + self.update_interval / 2 >= interval;
-        if due {
-            self.last_probe = now;
-        }
-        due
     }
 
     /// Records a finished probe. The time for which it waited for a server counts towards that server's stall timeout.
@@ -359,36 +176,10 @@ impl Run {
     /// Ends the stop holds of servers that have restarted and are healthy, and returns those servers. Call it after
     /// each round and after placing a hold.
     pub fn end_holds(&mut self, overrides: &mut Overrides, state: &State) -> Vec<ServerId> {
-        let ended = self.stop_holds.end(overrides, state, &self.known);
+        let ended = self.stop_holds.end(overrides, state, self.responses.known());
         // The next leader would not know of the restart.
-        self.has_unstored_promise |= !ended.is_empty();
+        self.note_promise(!ended.is_empty());
         ended
-    }
-
-    /// Records the application's responses. `config` is `None` if the call failed or the result was invalid; the
-    /// previous configuration then stays. If `known` is an error, the previous server list is kept for a few
-    /// rounds, together with the error.
-    pub fn record_responses(
-        &mut self,
-        now: Time,
-        config: Option<Option<Config>>,
-        known: Result<Vec<KnownServer>, String>,
-    ) {
-        if let Some(config) = config {
-            self.config = config;
-        }
-        match known {
-            Ok(servers) => {
-                self.known = KnownServers::from_iter(servers);
-                self.known_at = now;
-            }
-            Err(error) => {
-                if now.since(self.known_at) > self.age_max() {
-                    self.known = KnownServers::default();
-                }
-                self.known.error = Some(error);
-            }
-        }
     }
 
     /// Records the engine's latencies and the members' reports for the next round.
@@ -407,61 +198,14 @@ impl Run {
         &self.measurements.reports
     }
 
-    /// Counts a step that is about to be taken towards the limit on transfers, if it is an optional one.
-    pub(crate) fn count_optional_transfer(&mut self, PlannedStep { step, reason }: &PlannedStep, now: Time) {
-        if !matches!((step, reason), (Step::Transfer { .. }, Reason::Outlier { .. } | Reason::Policy { .. }))
-        {
-            return;
-        }
-        self.transfers.retain(|at| now.since(*at) < limits::TRANSFERS_WINDOW);
-        self.transfers.drain(..self.transfers.len().saturating_sub(limits::TRANSFERS_MAX));
-        self.transfers.push(now);
-        self.is_transferring = true;
-    }
-
     /// Keeps the round's history and the promoter's memory for the next round. It moves the history out of `round`.
     pub fn decided(&mut self, round: &mut Round) {
         self.memory = round.take_history();
-        self.promoter_memory = round.state.promoter_memory().entries;
+        self.carried.promoter_memory = round.state.promoter_memory().entries;
         if round.state.configuration_committed {
-            self.settled_voters = Some(voter_count::settled(&round.state, self.settled_voters));
+            self.carried.settled_voters =
+                Some(voter_count::settled(&round.state, self.carried.settled_voters));
         }
-    }
-
-    /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
-    pub(crate) fn record_found_alive(&mut self, step: &Step) {
-        if self.cool_downs.len() >= COOL_DOWNS_MAX {
-            self.cool_downs.remove(0);
-        }
-        self.cool_downs.push(CoolDown::found_alive(step.clone()));
-    }
-
-    /// Forgets which servers were found alive, so that each is checked again.
-    pub fn recheck_dead_servers(&mut self) {
-        self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none());
-    }
-
-    /// Returns the latest configuration from the application, if any.
-    #[must_use]
-    pub const fn config(&self) -> Option<&Config> {
-        self.config.as_ref()
-    }
-
-    pub(crate) fn settings(&self) -> Settings {
-        Settings::new(self.config(), self.chosen_modes)
-    }
-
-    /// Returns the modes in effect.
-    #[must_use]
-    pub fn modes(&self) -> Modes {
-        let Settings { health_rules, voter_floor, transfer_limit, .. } = self.settings();
-        Modes { health_rules, voter_floor, transfer_limit, fast_repair: self.wake.is_some() }
-    }
-
-    /// Returns the latest server list from the application.
-    #[must_use]
-    pub const fn known(&self) -> &KnownServers {
-        &self.known
     }
 
     /// Builds the inputs and the evidence of a round. This moves [`Run::memory`] into the inputs; the caller must store
@@ -479,22 +223,14 @@ impl Run {
             hand: overrides,
             reconciliation_enabled,
         } = gathered;
-        self.moves_votes =
-            capabilities.demotion && self.config.as_ref().is_some_and(|config| config.removal.swap);
-        self.may_write = view.leads_in(self.term) && reconciliation_enabled && self.config.is_some();
-        let known = self.known.clone();
+        self.moves_votes = capabilities.demotion && self.config().is_some_and(|config| config.removal.swap);
+        self.may_write = view.leads_in(self.term) && reconciliation_enabled && self.config().is_some();
+        let known = self.known().clone();
         let config = self.settings();
-        let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
-        let mut evidence = Evidence {
-            modes: self.chosen_modes,
-            transfers: self.transfers.clone(),
-            promoter_memory: self.promoter_memory.clone(),
-            settled_voters: self.settled_voters,
-            ..evidence
-        };
-        self.roster.inform(&view.configuration, &mut evidence);
-        self.inform_of_listings(&view.configuration, requested_at, &mut evidence);
-        self.recovered_as = recovered_as(&view.configuration);
+        let mut evidence = self.measurements.evidence(requested_at, &config, &view, &known);
+        evidence.modes = self.chosen_modes();
+        self.inform(&view.configuration, requested_at, &mut evidence);
+        self.storage.observe(&view.configuration);
         let members =
             view.configuration.servers().iter().map(|it| &it.id).filter(|_| config.health.witnesses > 0);
         for id in members.filter(|id| !known.is_alive(id) && **id != view.id) {
@@ -503,21 +239,20 @@ impl Run {
                 evidence.reports.iter().filter(|(from, _)| **from != view.id).map(|(_, report)| report);
             testimony.entry(id.clone()).or_insert_with(|| witnesses(others, id));
         }
-        let responds = |id: &ServerId| view.stats.get(id).is_some_and(may_be_running);
-        self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none_or(responds));
+        self.cool_downs.observe(&view);
         let inputs = Inputs {
             now: requested_at,
             term: self.term,
-            config: self.config.clone(),
+            config: self.config().cloned(),
             capabilities,
             view,
             known,
             fetched,
             stats_age_max: self.age_max(),
             mode,
-            next_reconcile: Some(self.next_reconcile.max(requested_at)),
+            next_reconcile: Some(self.schedule.next_reconcile().max(requested_at)),
             reconciliation_enabled,
-            cool_downs: self.cool_downs.clone(),
+            cool_downs: self.cool_downs.all().to_vec(),
             hand: overrides,
             // The driver sets these two if the overrides are not loaded or the promoter does not respond.
             orders_unread: None,
@@ -526,6 +261,15 @@ impl Run {
             memory: std::mem::take(self.history_mut()),
         };
         (inputs, evidence)
+    }
+
+    /// Adds what earlier rounds have found, also those of the previous leader.
+    fn inform(&self, configuration: &Configuration, now: Time, evidence: &mut Evidence) {
+        evidence.transfers = self.transfers.times().to_vec();
+        evidence.promoter_memory.clone_from(&self.carried.promoter_memory);
+        evidence.settled_voters = self.carried.settled_voters;
+        self.roster().inform(configuration, evidence);
+        self.autoscaling.inform(configuration, self.roster(), now, evidence);
     }
 
     /// Records time spent on a change or on storing the ledger, so that it is not mistaken for a process pause. The
@@ -552,83 +296,12 @@ impl Run {
                 .for_each(progress::reset);
         }
     }
-
-    /// Returns whether the plan is too old to apply: its inputs are more than an update interval old.
-    #[must_use]
-    pub fn is_outdated(&self, plan: &Plan, now: Time) -> bool {
-        now.since(plan.at) > self.update_interval
-    }
-
-    /// Records an applied step.
-    pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
-        self.is_transferring = false;
-        // The reason for a swap is about the incoming server, and the tombstone about the outgoing one.
-        let cause = match step {
-            Step::Swap { out, .. } => &self
-                .known
-                .servers
-                .get(out)
-                .map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status }),
-            _ => details.why,
-        };
-        self.memory.performed(step, &Performed { why: cause, ..*details });
-        if let Step::Remove { id, .. } = step {
-            self.give_up_vote_of(id);
-        }
-    }
-
-    /// Records a requested removal, and whether the server was a voter.
-    pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
-        self.history_mut().removed(id, was_voter, details);
-        self.give_up_vote_of(id);
-    }
-
-    /// A voter's demotion for silence leaves the stable size, because it may return. Its removal on request lowers it.
-    fn give_up_vote_of(&mut self, id: &ServerId) {
-        if self.roster.0.get(id).is_some_and(|it| it.is_demoted) && !self.history().was_unresponsive(id) {
-            self.history_mut().lower_stable_size(1);
-        }
-    }
-
-    /// Records a failed step and starts its cool-down, unless the error only reports a leadership or configuration
-    /// state that the next round will see.
-    ///
-    /// The cool-down is two intervals, plus one for each other step in cool-down. However many steps keep failing,
-    /// there is then a round in which all of them wait and another step gets its turn.
-    pub fn failed(&mut self, now: Time, step: &Step, error: &ClusterError) {
-        if std::mem::take(&mut self.is_transferring) {
-            self.transfers.pop();
-        }
-        if matches!((step, error), (Step::Swap { .. }, ClusterError::Unsupported { .. })) {
-            // The same replacement is made in two steps instead.
-            self.reconcile_soon(now);
-        }
-        if starts_cool_down(error) {
-            self.cool_downs.retain(|cool_down| cool_down.until > now && cool_down.step != *step);
-            if self.cool_downs.len() >= COOL_DOWNS_MAX {
-                self.cool_downs.remove(0);
-            }
-            let others = u32::try_from(self.cool_downs.len()).unwrap_or(u32::MAX);
-            let until = now + self.reconcile_interval.saturating_mul(COOL_DOWN_INTERVALS + others);
-            self.cool_downs.push(CoolDown { step: step.clone(), until, error: error.to_string() });
-        }
-    }
 }
 
 /// Returns the expected configuration index for a change, if the engine supports compare-and-set.
 #[must_use]
 pub fn expected(base_index: LogIndex, capabilities: Capabilities) -> Option<LogIndex> {
     capabilities.compare_and_set.then_some(base_index)
-}
-
-const fn starts_cool_down(error: &ClusterError) -> bool {
-    !matches!(
-        error,
-        ClusterError::NotLeader { .. }
-            | ClusterError::NotReady
-            | ClusterError::ChangeInProgress { .. }
-            | ClusterError::ConfigurationMoved { .. }
-    )
 }
 
 /// Returns whether every member that the application reports as alive has responded to this leader. Until then, a

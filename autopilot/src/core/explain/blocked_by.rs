@@ -7,30 +7,7 @@ use raft_types::{ServerId, Time};
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::stabilization_wait;
-use crate::core::safety::listed;
-use crate::model::{Action, BlockedBy, Config, Decision, Plan, Reason, ServerState, State, Verdict};
-
-/// A listing is the reason only for the servers that the promoter would otherwise promote. Removes it from the others.
-pub(crate) fn unmark_unwanted(
-    inputs: &Inputs,
-    config: &Config,
-    state: &mut State,
-    promoter: &mut GuardedPromoter<'_>,
-) {
-    if !state.servers.values().any(listed::is_barred) {
-        return;
-    }
-    let mut unlisted = state.clone();
-    for server in unlisted.servers.values_mut().filter(|it| listed::is_barred(it)) {
-        server.blocked_by = None;
-    }
-    let promotions = promoter.changes(&inputs.promoter_input(config, &unlisted)).promotions;
-    for server in state.servers.values_mut().filter(|it| listed::is_barred(it)) {
-        if promotions.iter().all(|it| it.server != server.id) {
-            server.blocked_by = None;
-        }
-    }
-}
+use crate::model::{Action, BlockedBy, Config, Decision, Plan, Reason, ServerState, Verdict};
 
 /// Records why each non-voter is not promoted, and returns the earliest time at which one of the waits ends.
 pub(crate) fn set_blocked_by(

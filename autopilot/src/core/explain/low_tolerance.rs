@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use crate::core::safety::listed;
+use raft_types::ServerId;
+
 use crate::core::safety::voter_count::VOTERS_KEPT;
-use crate::model::{Action, Finding, Plan, Reason, ServerState, State};
+use crate::model::{Action, Decision, Finding, Plan, Reason, ServerState, State, Verdict};
 use crate::notes;
 
 /// A wait that ends within this time is part of normal operation and is not reported.
@@ -25,10 +26,7 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     // The promoter may limit the number of voters on purpose, so the standbys that it did not select
     // (`NotWanted`) only count for filling vacancies, and for tolerating one failure.
     let selected = standbys()
-        .filter(|(server, reason)| {
-            listed::is_barred(server)
-                || !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. })
-        })
+        .filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. }))
         .count();
     let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1).max(VOTERS_KEPT));
     let possible = usable.saturating_sub(1) / 2;
@@ -46,10 +44,15 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     let unhealthy = state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
     let mut causes: Vec<_> = standbys().map(|(server, reason)| (server, Some(reason))).collect();
     causes.extend(unhealthy.map(|server| (server, blocking_reason(plan, server))));
-    let is_in_progress =
-        |reason: &Reason| matches!(reason, Reason::NextRound | Reason::ChangeInProgress { .. });
-    let imminent =
-        plan.step.is_some() || plan.decisions.iter().any(|decision| is_in_progress(&decision.reason));
+    let is_listed = |id: &ServerId| {
+        causes.iter().any(|(it, reason)| it.id == *id && matches!(reason, Some(Reason::Listed { .. })))
+    };
+    let is_in_progress = |it: &Decision| {
+        it.verdict == Verdict::Chosen
+            || matches!(it.reason, Reason::NextRound | Reason::ChangeInProgress { .. })
+    };
+    // A server that waits because of its listing can only be the subject of a swap that the engine has refused before.
+    let imminent = plan.decisions.iter().any(|it| is_in_progress(it) && !is_listed(&it.server));
     if imminent || causes.iter().any(|(_, reason)| reason.is_some_and(ends_soon)) {
         return Vec::new();
     }
@@ -79,9 +82,6 @@ fn cause(server: &ServerState, reason: Option<&Reason>) -> String {
     match reason {
         Some(reason) if server.is_voter() => {
             format!("unhealthy voter {name} keeps its vote ({reason}); {}", hint(reason))
-        }
-        Some(reason) if listed::is_barred(server) => {
-            format!("standby {name} is not promoted ({reason}); wait, or add a server")
         }
         Some(reason) => format!("standby {name} is not promoted ({reason}); {}", hint(reason)),
         None => {

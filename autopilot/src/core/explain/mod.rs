@@ -1,4 +1,4 @@
-//! Stage 5: explanations, events and findings about a state and a plan.
+//! Stage 6: explanations, events and findings about a state and a plan.
 //!
 //! The reasons themselves, with their codes and sentences, are in `model::reason`.
 

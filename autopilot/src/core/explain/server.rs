@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft_types::{ServerId, Time};
 use serde::{Deserialize, Serialize};
 
+use crate::core::safety::listing;
 use crate::model::duration_text::short;
 use crate::model::{
     Action, Decision, HealthReason, NodeStatus, Plan, Reason, ServerState, State, Step, Verdict,
@@ -197,6 +198,7 @@ fn replacement(state: &State, plan: &Plan, decision: &Decision) -> Option<String
     let old = state.server(out)?;
     let condition = match old.node_status {
         _ if old.health.healthy && old.is_outlier() => "slow",
+        _ if old.health.healthy && listing::is_listed(old) => "listed",
         _ if old.health.healthy => "drained",
         _ if !old.known => "stale",
         NodeStatus::Failed => "failed",

@@ -21,6 +21,7 @@ use raft_types::ServerId;
 use crate::core::input::contact::Contact;
 use crate::core::input::inputs::Inputs;
 use crate::core::safety::checks::Safety;
+use crate::core::safety::listing;
 use crate::core::safety::voter_count::VOTERS_KEPT;
 use crate::model::{PlannedStep, Reason, ServerState, State, Step};
 
@@ -91,7 +92,7 @@ pub(crate) fn next_step(
 pub(super) fn is_ready(inputs: &Inputs, safety: &Safety<'_>, server: &ServerState) -> bool {
     !server.is_voter()
         && !inputs.overrides().is_blocked(&server.id, inputs.now)
-        && !safety.evidence.listed.contains_key(&server.id)
+        && !listing::is_listed(server)
         && safety.check_early_promotion(server).is_ok()
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
                 | Reason::NotWanted { .. }
                 | Reason::PromoterFault { .. }
                 | Reason::Ineligible { .. }
+                | Reason::Listed { .. }
                 | Reason::IsStaging
         )
     );

@@ -10,7 +10,7 @@
 //!    It does not wait for the reconcile interval.
 //! 2. A swap for a drained voter, or the next step in the replacement of a failed one. That includes any unhealthy voter that the
 //!    promoter wants demoted.
-//! 3. The remaining steps of drains: a leadership transfer, and then the demotion.
+//! 3. The steps of `autoscaling::last_resort`, and the remaining steps of drains: a leadership transfer, and then the demotion.
 //! 4. Promotions, in the promoter's order. Without `removal.swap` and with an odd number of voters, one unhealthy voter is demoted
 //!    first. So is an ineligible voter that the last promotion replaced, if the promoter asks for more voters.
 //! 5. Demotions, in the promoter's order. For each promotion that is refused, one demotion waits (`awaits-promotion`).
@@ -33,4 +33,4 @@ pub(crate) mod removal;
 pub(crate) mod standbys;
 pub(crate) mod successor;
 mod wanted;
-mod what_if;
+pub(crate) mod what_if;

@@ -68,6 +68,21 @@ impl Candidate {
     }
 }
 
+/// Puts the candidates into the order of their priority. The last step of the replacement may be among the others too.
+pub(crate) fn in_order(
+    mut first: Vec<Candidate>,
+    replacement: Option<&Candidate>,
+    others: impl IntoIterator<Item = Vec<Candidate>>,
+) -> Vec<Candidate> {
+    first.extend(replacement.cloned());
+    for candidate in others.into_iter().flatten() {
+        if replacement.is_none_or(|it| !it.is_same_step(&candidate)) {
+            first.push(candidate);
+        }
+    }
+    first
+}
+
 /// Chooses the first permitted candidate.
 ///
 /// `suspension` is set while the leader may itself be faulty, and defers removals and demotions.

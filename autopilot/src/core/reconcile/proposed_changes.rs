@@ -10,7 +10,7 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::{Safety, stabilization_wait};
-use crate::core::safety::{limits, listed};
+use crate::core::safety::{limits, listing};
 use crate::core::update::returning;
 use crate::model::{Action, BlockedBy, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
@@ -141,6 +141,8 @@ impl ProposalRules<'_> {
         if let Some(reason) = self.input.overrides().blocked_by(&server.id, self.input.now) {
             return Err(reason);
         }
+        // Only `autoscaling::last_resort` knows whether no other server can take the vote.
+        listing::check_reliable(self.input.state, server)?;
         self.safety.check_promotion(server)?;
         Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
     }
@@ -272,7 +274,7 @@ fn is_blocked(inputs: &Inputs, state: &State, promotion: &Candidate) -> bool {
 }
 
 /// Returns the server that would be promoted next.
-pub(super) fn first_promotion<'a>(state: &'a State, proposed: &[Candidate]) -> Option<&'a ServerState> {
+pub(crate) fn first_promotion<'a>(state: &'a State, proposed: &[Candidate]) -> Option<&'a ServerState> {
     state.server(&proposed.iter().find(|it| it.is_allowed(Action::Promote))?.server)
 }
 
@@ -281,9 +283,34 @@ pub(super) fn demotion_of<'c>(proposed: &'c [Candidate], voter: &ServerState) ->
     proposed.iter().find(|it| it.action == Action::Demote && it.server == voter.id)
 }
 
+/// What a promotion means for the failed voters.
+pub(crate) enum Promotions<'a> {
+    /// It concerns none.
+    Unrelated,
+    /// It is the first step of this voter's replacement, for this reason.
+    Replace(&'a ServerState, String),
+    /// It would only raise the quorum.
+    Wait(Reason),
+}
+
+/// Returns the proposal as it stands beside the failed voters.
+pub(crate) fn beside_failed_voters(
+    inputs: &Inputs,
+    input: &PromoterInput<'_>,
+    mut proposed: Vec<Candidate>,
+    promotions: &Promotions<'_>,
+) -> Vec<Candidate> {
+    match promotions {
+        Promotions::Unrelated => {}
+        Promotions::Replace(voter, why) => mark_as_replacing(&mut proposed, voter, why),
+        Promotions::Wait(reason) => defer_promotions(inputs, input, &mut proposed, reason),
+    }
+    proposed
+}
+
 /// Gives the allowed promotions the reason that they replace this voter. If the promoter has asked for that, its own
 /// words stay.
-pub(super) fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerState, why: &str) {
+fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerState, why: &str) {
     let is_promoters_choice = demotion_of(proposed, voter).is_some();
     for candidate in proposed {
         if let Ok((Step::Promote { .. }, reason)) = &mut candidate.result {
@@ -293,27 +320,8 @@ pub(super) fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerState,
     }
 }
 
-/// Refuses a promotion that would let a listed server raise the quorum, even as the first of two steps. It may still be swapped in.
-pub(crate) fn refuse_listed_promotion(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    safety: &Safety<'_>,
-    proposed: &mut [Candidate],
-) {
-    let is_listed =
-        first_promotion(input.state, proposed).is_some_and(|it| safety.evidence.listed.contains_key(&it.id));
-    if is_listed && input.state.voters.len() % 2 == 1 {
-        defer_promotions(inputs, input, proposed, &listed::reason(false));
-    }
-}
-
 /// Defers the allowed promotions, and the demotions that count on them.
-pub(super) fn defer_promotions(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    proposed: &mut [Candidate],
-    reason: &Reason,
-) {
+fn defer_promotions(inputs: &Inputs, input: &PromoterInput<'_>, proposed: &mut [Candidate], reason: &Reason) {
     let mut deferred = Vec::new();
     for promotion in proposed.iter_mut().filter(|it| it.is_allowed(Action::Promote)) {
         promotion.result = Err(reason.clone());

@@ -10,6 +10,7 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::settings::Settings;
 use crate::core::safety::checks::Safety;
+use crate::core::safety::listing;
 use crate::core::update::state::{mark_blocked, summarise};
 use crate::model::{Overrides, State};
 
@@ -31,7 +32,11 @@ pub(crate) fn wanted_without(
 
     let mut unreliable = BTreeSet::from([server]);
     for id in &state.voters {
-        if !state.servers[id].is_undoubted_voter() || inputs.overrides().is_held(id, inputs.now) {
+        let voter = &state.servers[id];
+        if !voter.is_undoubted_voter()
+            || listing::is_listed(voter)
+            || inputs.overrides().is_held(id, inputs.now)
+        {
             unreliable.insert(id);
         }
     }
@@ -39,7 +44,7 @@ pub(crate) fn wanted_without(
     // The promoter is asked four times, each time with these inputs and without these voters.
     let questions = [
         (inputs, BTreeSet::from([server])),
-        // The voters that are down or about to stop may have to be made up for too.
+        // The voters that are down, listed or about to stop may have to be made up for too.
         (inputs, unreliable),
         // A promoter that keeps the number odd wants no second voter. It may have wanted the same server as a third.
         (inputs, BTreeSet::new()),
@@ -55,7 +60,7 @@ pub(crate) fn wanted_without(
         if let Some(leader) = state.voters.first().cloned() {
             what_if::set_leader(&mut state, &leader);
         }
-        mark_blocked(inputs, safety.evidence, config, &mut state, promoter);
+        mark_blocked(inputs, config, &mut state, promoter);
         for promotion in promoter.changes(&inputs.promoter_input(config, &state)).promotions {
             let is_promotable =
                 state.server(&promotion.server).is_some_and(|it| it.is_promotable(inputs.now));

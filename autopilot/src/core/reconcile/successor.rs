@@ -54,7 +54,7 @@ impl Successor<'_> {
 }
 
 /// The other voters, in the order in which they should take over from the leader.
-pub(super) struct Succession<'a> {
+pub(crate) struct Succession<'a> {
     /// Best first.
     pub(super) eligible: Vec<Successor<'a>>,
     /// Each with its obstacle.
@@ -62,7 +62,7 @@ pub(super) struct Succession<'a> {
 }
 
 impl<'a> Succession<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         input: &PromoterInput<'a>,
         safety: &Safety<'_>,
         promoter: &mut GuardedPromoter<'_>,
@@ -95,7 +95,7 @@ impl<'a> Succession<'a> {
     }
 
     /// Returns the transfer to the best successor, or why there is none.
-    pub(super) fn transfer_to_best(self, leader: &ServerId, reason: Reason) -> Vec<Candidate> {
+    pub(crate) fn transfer_to_best(self, leader: &ServerId, reason: Reason) -> Vec<Candidate> {
         match self.eligible.first() {
             Some(best) => best.transfer(reason),
             None => self.refusals(leader),

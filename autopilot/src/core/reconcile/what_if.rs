@@ -95,7 +95,7 @@ pub(super) fn with_usable_voters(input: &PromoterInput<'_>, barred_vote: bool) -
 
 /// Returns the standby that the promoter would promote if `voter` were gone. It must be worthwhile, and leave the cluster
 /// as strong as it is. The promoter must accept the result although `voter` remains a member.
-pub(super) fn replacement<'a>(
+pub(crate) fn replacement<'a>(
     input: &PromoterInput<'a>,
     safety: &Safety<'_>,
     promoter: &mut GuardedPromoter<'_>,

@@ -91,7 +91,7 @@ impl Handler<'_, '_> {
     /// seen the latest removal yet.
     fn was_member_before(&self, id: &ServerId, address: &ServerAddress) -> bool {
         let run = &self.leader.run;
-        let Some(entry) = run.roster.0.get(id) else { return false };
+        let Some(entry) = run.roster().0.get(id) else { return false };
         entry.phase != Phase::Removed
             && entry.machine.address == *address
             && !run.history().tombstones.contains_key(id)

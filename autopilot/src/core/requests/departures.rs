@@ -20,7 +20,6 @@ use crate::core::reconcile::departure::{self, Departure};
 use crate::core::reconcile::leave;
 use crate::core::safety::checklist::Origin;
 use crate::core::safety::gate::{Permit, Purpose};
-use crate::core::safety::listed;
 use crate::core::safety::safe_to_stop::safe_to_stop;
 use crate::model::{
     Change, EventKind, LeaveResponse, Overrides, Reason, RemoveServerError, ServerState, Step, StopResponse,
@@ -29,7 +28,7 @@ use crate::model::{
 impl Handler<'_, '_> {
     pub(super) fn remove_server(&mut self, id: &ServerId) -> Flow<Result<(), RemoveServerError>> {
         self.observe()?;
-        let Leader { now, evidence, state, .. } = *self.leader;
+        let Leader { now, state, .. } = *self.leader;
         self.check(Origin::RemoveServer)?;
         let Some(server) = state.server(id) else {
             return Ok(if self.make_removal_final(id)? {
@@ -43,9 +42,10 @@ impl Handler<'_, '_> {
             return Ok(Err(self.refuse_removal(id, reason)));
         }
         // Unlike a leave, this moves no vote for a server that the quorum needs, nor where the application moves them all.
-        let overrides = listed::with_holds(self.leader.overrides, evidence, state, id);
+        let (removal, overrides) = (Purpose::Removal(id.clone()), &*self.leader.overrides);
         let is_spare = state.voters.len() > 1
-            && Purpose::Removal(id.clone()).check(state, &overrides, None, now).is_ok();
+            && removal.check(state, overrides, None, now).is_ok()
+            && removal.check_listings(state, overrides, None, now).is_ok();
         if is_spare && self.leader.run.may_write() && !self.caller.is_forced {
             self.make_room(id, Departure::Removal)?;
         }
@@ -153,10 +153,9 @@ impl Handler<'_, '_> {
     pub(super) fn safe_to_stop(&mut self, id: &ServerId) -> Flow<StopResponse> {
         self.observe()?;
         self.check_ledger(Origin::Stop)?;
-        let Leader { now, inputs, evidence, state, .. } = *self.leader;
+        let Leader { now, inputs, state, .. } = *self.leader;
         self.check_known(id)?;
-        let overrides = listed::with_holds(self.leader.overrides, evidence, state, id).into_owned();
-        let mut response = safe_to_stop(state, &overrides, id, now);
+        let mut response = safe_to_stop(state, self.leader.overrides, id, now);
         let mut is_unheard = false;
         if let Some(member) = state.server(id) {
             is_unheard = member.contact() >= Contact::Late;
@@ -168,7 +167,7 @@ impl Handler<'_, '_> {
                 && let Some(probe) = self.probe(&Purpose::Stop(id.clone()))?
                 && !probe.is_impossible
             {
-                response = probe.safe_to_stop(state, &overrides, id, now);
+                response = probe.safe_to_stop(state, self.leader.overrides, id, now);
                 if probe.wrote_noop() {
                     is_unheard = !probe.replicates(id);
                 }
@@ -194,7 +193,7 @@ impl Handler<'_, '_> {
         let is_known = state.server(id).is_some()
             || inputs.known.servers.contains_key(id)
             || run.history().tombstones.contains_key(id)
-            || run.roster.0.contains_key(id);
+            || run.roster().0.contains_key(id);
         if is_known || !self.caller.refuses_unknown_ids {
             return Ok(());
         }

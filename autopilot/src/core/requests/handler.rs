@@ -210,7 +210,7 @@ impl<'a> Handler<'a, '_> {
         if change.is_transfer() {
             // This server cannot write afterwards.
             self.progress.queue.push_back(Operation::AuditTransfer(change.server().clone(), reason.clone()));
-            if self.leader.inputs.reconciliation_enabled || self.leader.run.has_unstored_promise {
+            if self.leader.inputs.reconciliation_enabled || self.leader.run.has_unstored_promise() {
                 self.progress.queue.push_back(Operation::StoreLedger { is_required: false });
             }
         }
@@ -237,7 +237,8 @@ impl<'a> Handler<'a, '_> {
             return Ok(());
         }
         let run = &mut *self.leader.run;
-        run.next_tombstone = Some(run.details(Some(id), &self.caller.by, reason, now).tombstone(id));
+        let tombstone = run.details(Some(id), &self.caller.by, reason, now).tombstone(id);
+        run.set_next_tombstone(tombstone);
         self.wait(Operation::StoreLedger { is_required: is_leader && !self.caller.is_forced })
     }
 
@@ -262,8 +263,8 @@ impl<'a> Handler<'a, '_> {
 
     /// Holds the response back until the ledger is stored. If nothing `has_changed`, an earlier attempt may have.
     pub(super) const fn promise(&mut self, has_changed: bool) {
-        self.leader.run.has_unstored_promise |= has_changed;
-        self.progress.must_store = self.leader.run.has_unstored_promise;
+        self.leader.run.note_promise(has_changed);
+        self.progress.must_store = self.leader.run.has_unstored_promise();
     }
 
     pub(super) const fn reason(&self) -> Reason {

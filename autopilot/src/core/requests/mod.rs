@@ -1,4 +1,4 @@
-//! Stage 7: decides the requests of operators and applications.
+//! Stage 8: decides the requests of operators and applications.
 //!
 //! A driver makes a [`RequestSequence`], and carries out its operations until there is a response. After each operation,
 //! the request's handler runs again from its top. It reads like blocking code: a `?` after a round, a probe or a change

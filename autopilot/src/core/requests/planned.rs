@@ -45,7 +45,7 @@ impl Handler<'_, '_> {
         }
         if !removed.is_empty() {
             self.promise(true);
-        } else if self.leader.run.has_unstored_promise {
+        } else if self.leader.run.has_unstored_promise() {
             // This may be the retry of a cleanup whose tombstones were not stored.
             self.progress.queue.push_back(Operation::StoreLedger { is_required: false });
         }

@@ -135,7 +135,7 @@ impl RequestSequence {
                 if matches!((permit.change(), permit.reason()), (Change::Remove { .. }, Reason::Requested))
                     && !is_stored
                 {
-                    leader.run.has_unstored_promise = true;
+                    leader.run.note_promise(true);
                     self.progress.must_store = true;
                 }
                 self.on_performed(leader, permit.change().clone(), new.unwrap_or(index));
@@ -145,7 +145,7 @@ impl RequestSequence {
     }
 
     fn on_stored(&mut self, leader: &mut Leader<'_>, is_required: bool, failure: Option<String>) {
-        match (leader.run.next_tombstone.take(), failure) {
+        match (leader.run.take_next_tombstone(), failure) {
             (Some(tombstone), Some(error)) if is_required => {
                 let refusal =
                     RemoveServerError::Refused { id: tombstone.id, reason: Reason::NotStored { error } };
@@ -224,7 +224,7 @@ impl RequestSequence {
         for (overrides, kind) in [(cordoned, EventKind::Uncordoned), (drained, EventKind::Undrained)] {
             if overrides.get(id).is_some_and(|it| it.at <= tombstone.at) {
                 overrides.remove(id);
-                leader.run.has_unstored_promise = true;
+                leader.run.note_promise(true);
                 let (by, server) = (self.caller.by.clone(), id.clone());
                 self.progress.queue.push_back(Operation::Report {
                     kind,

@@ -45,8 +45,9 @@ fn on(situation: Situation) -> Driver {
 /// Three voters and a standby. n5 was removed for silence, and its tombstone was lost.
 fn after_a_removal() -> Driver {
     let mut driver = on(cluster(3, 1));
-    driver.run.roster = on(cluster(3, 2)).run.roster;
-    driver.run.roster.0.get_mut(&id("n5")).unwrap().phase = Phase::Removed;
+    let mut roster = on(cluster(3, 2)).run.roster().clone();
+    roster.0.get_mut(&id("n5")).unwrap().phase = Phase::Removed;
+    driver.run.set_roster(roster);
     driver
 }
 

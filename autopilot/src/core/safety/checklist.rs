@@ -67,6 +67,8 @@ pub(crate) enum Check {
     GracePeriod,
     /// While the replicas differ, another running member has the server's state.
     OtherCopy,
+    /// The change does not rely on a server whose machine was [listed](super::listing) for termination.
+    Listing,
 }
 
 /// Whether a check applies, or why it does not.
@@ -105,31 +107,31 @@ enum Applies {
 
 impl Origin {
     #[rustfmt::skip]
-    const fn row(self) -> [Applies; 8] {
+    const fn row(self) -> [Applies; 9] {
         use Applies::*;
         match self {
-            //                       Ledger      Pause       Alarm   MinQuorum  Floor    RateLimits GracePeriod OtherCopy
-            Self::Automatic      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Yes,        Yes],
-            Self::Replacement    => [Yes,        Yes,        Yes,    Yes,       Yes,     Urgent,    Yes,        Yes],
-            Self::DownVoter      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Undoable,   Stays],
-            Self::HungVoter      => [Yes,        Yes,        Yes,    Yes,       Stays,   Yes,       Undoable,   Stays],
-            Self::FaultyLeader   => [Unreadable, LikeACrash, Yes,    NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
-            Self::ReportedLeft   => [Yes,        Yes,        Yes,    Yes,       Certain, Yes,       Certain,    Yes],
-            Self::Readmission    => [Yes,        Yes,        NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
-            Self::Apply          => [Yes,        Asked,      Yes,    Yes,       Yes,     Yes,       Yes,        Yes],
-            Self::Cleanup        => [Yes,        Asked,      Yes,    Yes,       NoWait,  NoWait,    NoWait,     Yes],
-            Self::AddServer      => [OnlyAdds,   Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
-            Self::Admit          => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
-            Self::Eviction       => [Yes,        Asked,      Remedy, Yes,       Certain, Certain,   Certain,    Yes],
-            Self::SilentEviction => [Yes,        Asked,      Remedy, NoAddress, Certain, Certain,   Certain,    Yes],
-            Self::RemoveServer   => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain,    Yes],
-            Self::Leave          => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain,    Yes],
-            Self::Stop           => [Yes,        Asked,      Yes,    Certain,   Certain, Certain,   Certain,    Stays],
-            Self::MakesRoom      => [Yes,        Asked,      Remedy, Stopped,   Stopped, Stopped,   Stopped,    Stays],
-            Self::Transfer       => [Yes,        Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
-            Self::Handover       => [Unreadable, Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
-            Self::Forced         => [Forced,     Forced,     Forced, Forced,    Forced,  Forced,    Forced,     Forced],
-            Self::Override       => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
+            //                       Ledger      Pause       Alarm   MinQuorum  Floor    RateLimits GracePeriod OtherCopy Listing
+            Self::Automatic      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Yes,        Yes,      Yes],
+            Self::Replacement    => [Yes,        Yes,        Yes,    Yes,       Yes,     Urgent,    Yes,        Yes,      Yes],
+            Self::DownVoter      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Undoable,   Stays,    Yes],
+            Self::HungVoter      => [Yes,        Yes,        Yes,    Yes,       Stays,   Yes,       Undoable,   Stays,    Yes],
+            Self::FaultyLeader   => [Unreadable, LikeACrash, Yes,    NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss,   Yes],
+            Self::ReportedLeft   => [Yes,        Yes,        Yes,    Yes,       Certain, Yes,       Certain,    Yes,      Yes],
+            Self::Readmission    => [Yes,        Yes,        NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss,   NoLoss],
+            Self::Apply          => [Yes,        Asked,      Yes,    Yes,       Yes,     Yes,       Yes,        Yes,      Yes],
+            Self::Cleanup        => [Yes,        Asked,      Yes,    Yes,       NoWait,  NoWait,    NoWait,     Yes,      Yes],
+            Self::AddServer      => [OnlyAdds,   Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss,   NoLoss],
+            Self::Admit          => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss,   NoLoss],
+            Self::Eviction       => [Yes,        Asked,      Remedy, Yes,       Certain, Certain,   Certain,    Yes,      Yes],
+            Self::SilentEviction => [Yes,        Asked,      Remedy, NoAddress, Certain, Certain,   Certain,    Yes,      NoAddress],
+            Self::RemoveServer   => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain,    Yes,      Yes],
+            Self::Leave          => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain,    Yes,      Yes],
+            Self::Stop           => [Yes,        Asked,      Yes,    Certain,   Certain, Certain,   Certain,    Stays,    Yes],
+            Self::MakesRoom      => [Yes,        Asked,      Remedy, Stopped,   Stopped, Stopped,   Stopped,    Stays,    Yes],
+            Self::Transfer       => [Yes,        Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss,   Yes],
+            Self::Handover       => [Unreadable, Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss,   Yes],
+            Self::Forced         => [Forced,     Forced,     Forced, Forced,    Forced,  Forced,    Forced,     Forced,   Forced],
+            Self::Override       => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss,   NoLoss],
         }
     }
 

@@ -7,6 +7,7 @@
 //! * voters that replicate but cannot serve requests count as well, unless the step takes a healthy server's vote.
 //!   Otherwise they could not be replaced;
 //! * broken links neither make a new vote lower the failure tolerance, nor the loss of a vote end the quorum;
+//! * no step relies on a server whose machine may be terminated (see `listing`);
 //! * the leader is never demoted, and the module `removal` ensures that it is never removed;
 //! * no demotion or removal leaves fewer than `min_quorum` voters, unless a promotion has paid for it, or the `checklist`
 //!   exempts it;
@@ -22,7 +23,7 @@ use raft_types::Time;
 
 use super::checklist::{Check, Origin};
 use super::tolerance::VoterSet;
-use super::{limits, listed, voter_count};
+use super::{limits, listing, voter_count};
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
@@ -101,7 +102,7 @@ impl<'a> Safety<'a> {
         check_health(server)?;
         // A quorum of the old voters and this healthy server are a quorum of the new ones.
         self.quorum_before()?;
-        self.check_tolerance(Some(server), None)
+        self.check_result(Some(server), None)
     }
 
     /// Checks whether the cluster keeps its quorum after this server leaves. The server stays up until it is
@@ -111,8 +112,8 @@ impl<'a> Safety<'a> {
             return self.quorum_before();
         }
         let remaining = self.voters.saturating_sub(1);
-        self.naming_holds(server, |held| quorum_after(remaining, self.counted_without(server) + held))?;
-        self.check_tolerance(None, Some(server))
+        self.naming_holds(server, |held| quorum_after(remaining, self.counted(server).1 + held))?;
+        self.check_result(None, Some(server))
     }
 
     pub(crate) fn check_demotion(&self, server: &ServerState) -> Result<(), Reason> {
@@ -163,13 +164,8 @@ impl<'a> Safety<'a> {
         if !self.capabilities.atomic || !self.capabilities.demotion {
             return Err(Reason::Unsupported { what: String::from("change two members in one step") });
         }
-        if let Some(until) = self.evidence.listed.get(&incoming.id).filter(|_| outgoing.health.healthy) {
-            return Err(Reason::StopHold { server: incoming.id.clone(), left: until.since(self.now) });
-        }
-        self.naming_holds(outgoing, |held| {
-            quorum_after(self.voters, self.counted_without(outgoing) + held + 1)
-        })?;
-        self.check_tolerance(Some(incoming), Some(outgoing))
+        self.naming_holds(outgoing, |held| quorum_after(self.voters, self.counted(outgoing).1 + held + 1))?;
+        self.check_result(Some(incoming), Some(outgoing))
     }
 
     pub(crate) fn check_transfer(&self, server: &ServerState) -> Result<(), Reason> {
@@ -183,6 +179,7 @@ impl<'a> Safety<'a> {
             return Err(Reason::Unsupported { what: String::from("transfer leadership") });
         }
         check_health(server)?;
+        listing::check_reliable(self.state, server)?;
         self.quorum_before()
     }
 
@@ -214,21 +211,21 @@ impl<'a> Safety<'a> {
     fn counted(&self, outgoing: &ServerState) -> (usize, usize) {
         let is_held = self.overrides.is_held(&outgoing.id, self.now);
         let all = match outgoing.health.healthy {
-            true => self.reliable_voters.saturating_sub(self.listed_beside(outgoing)),
+            true => self.reliable_voters,
             false => self.reliable_voters + self.unready_voters,
         };
         let counts = self.is_reliable(outgoing) || (outgoing.is_unready_voter() && !is_held);
         (all, all.saturating_sub(usize::from(counts)))
     }
 
-    /// Returns how many of the other reliable voters are listed for termination.
-    fn listed_beside(&self, outgoing: &ServerState) -> usize {
-        let listed = self.evidence.listed.keys().filter_map(|id| self.state.server(id));
-        listed.filter(|it| it.id != outgoing.id && self.is_reliable(it)).count()
-    }
-
-    pub(crate) fn counted_without(&self, outgoing: &ServerState) -> usize {
-        self.counted(outgoing).1
+    /// Returns on how many voters the cluster can rely once this one has departed.
+    pub(crate) fn counted_without(&self, departing: &ServerState) -> usize {
+        let mut counted = self.counted(departing).1;
+        if departing.health.healthy {
+            let others = self.state.servers.values().filter(|it| it.id != departing.id);
+            counted -= others.filter(|it| self.is_reliable(it) && listing::is_listed(it)).count();
+        }
+        counted
     }
 
     fn check_vote_loss(&self, origin: Origin, server: &ServerState) -> Result<(), Reason> {
@@ -256,7 +253,7 @@ impl<'a> Safety<'a> {
         self.naming_holds(server, |held| {
             self.quorum(before + held).and(quorum_after(remaining, after + held))
         })?;
-        self.check_tolerance(None, Some(server))
+        self.check_result(None, Some(server))
     }
 
     /// Runs a quorum check, whose argument is a number of additional voters. If it fails only because other voters
@@ -270,10 +267,20 @@ impl<'a> Safety<'a> {
         let is_other = |id: &&_| {
             **id != outgoing.id && self.state.server(id).is_some_and(ServerState::is_undoubted_voter)
         };
-        let overrides = listed::with_holds(self.overrides, self.evidence, self.state, &outgoing.id);
         let mut holds: Vec<_> =
-            overrides.stop_holds(overrides.leaving.keys().filter(is_other), self.now).collect();
+            self.overrides.stop_holds(self.overrides.leaving.keys().filter(is_other), self.now).collect();
         Err(if check(holds.len()).is_ok() { holds.swap_remove(0) } else { reason })
+    }
+
+    /// Checks the voters that result from a step against broken links and listings.
+    fn check_result(
+        &self,
+        incoming: Option<&ServerState>,
+        outgoing: Option<&ServerState>,
+    ) -> Result<(), Reason> {
+        self.check_tolerance(incoming, outgoing)?;
+        // The incoming server has passed its own checks.
+        listing::check_change(self.state, incoming, outgoing, |it| !it.is_voter() || self.is_reliable(it))
     }
 
     /// Checks a step against broken links. A new vote must not lower the failure tolerance. The loss of a vote may do

@@ -11,6 +11,7 @@
 //! | a server that is removed as failed, left or unknown does not persist the probe | `still-answers` |
 //! | held servers are not needed for that quorum, if a running voter loses its vote | `stop-hold` |
 //! | a server that gains a vote or leadership has no override or hold against that | `cordoned`, `drained`, `maintenance`, `leaving` |
+//! | the change does not rely on a server whose machine was listed for termination | `listed` |
 //! | the target of a leadership transfer can serve | `not-ready`, `low-disk-space`, `unreachable` |
 //! | a member that gets a new address does not respond at the old one, so a clone cannot take its place | `still-answers` |
 //!
@@ -18,12 +19,10 @@
 //!
 //! `docs/design/autopilot.md` lists the files that show that nothing bypasses the gate, and the changes that do not pass it.
 
-use std::borrow::Cow;
-
 use raft_types::{LogIndex, ServerId, Time};
 
-use super::checklist::Origin;
-use super::listed;
+use super::checklist::{Check, Origin};
+use super::listing;
 use super::probe::Probe;
 use crate::core::input::contact::{Contact, may_be_running};
 use crate::core::input::evidence::Evidence;
@@ -81,17 +80,15 @@ impl Gate<'_> {
         reason: Reason,
         probe: Option<&Probe>,
     ) -> Result<Permit, Reason> {
-        let overrides = match (self.round, change.demoted_or_removed()) {
-            (Some((_, evidence)), Some(id)) => listed::with_holds(self.overrides, evidence, self.state, id),
-            _ => Cow::Borrowed(self.overrides),
-        };
         let purpose = Purpose::of(origin, &change);
         // Our drivers pass a probe even if it shows nothing. A user's own driver has no other way to say so than to omit it.
         if probe.is_none() && purpose.needs_probe(self.state) && self.round.is_some() {
             return Err(Reason::Unproven { servers: self.state.voters.clone() });
         }
         let probe = probe.filter(|it| !it.is_impossible);
-        purpose.check(self.state, &overrides, probe, self.now)?;
+        purpose.check(self.state, self.overrides, probe, self.now)?;
+        origin
+            .check(Check::Listing, || purpose.check_listings(self.state, self.overrides, probe, self.now))?;
         self.assert_kept(origin, &change, &reason, probe);
         Ok(Permit { change, reason, index: self.state.configuration_index })
     }
@@ -195,6 +192,30 @@ impl Purpose {
         }
     }
 
+    /// Checks that the change does not rely on a listed server.
+    pub(crate) fn check_listings(
+        &self,
+        state: &State,
+        overrides: &Overrides,
+        probe: Option<&Probe>,
+        now: Time,
+    ) -> Result<(), Reason> {
+        let (incoming, outgoing) = match self {
+            Self::Step(Step::Transfer { id }) => {
+                return state.server(id).map_or(Ok(()), |it| listing::check_reliable(state, it));
+            }
+            Self::Step(Step::Promote { id, .. }) => (state.server(id), None),
+            Self::Step(Step::Swap { id, out, .. }) => (state.server(id), state.server(out)),
+            Self::Step(Step::Demote { id } | Step::Remove { id, .. }) | Self::Removal(id) => {
+                (None, state.server(id))
+            }
+            Self::Periodic | Self::Stop(_) | Self::Move(_) => return Ok(()),
+        };
+        listing::check_change(state, incoming, outgoing, |it| {
+            is_working(it, probe) && !overrides.is_held(&it.id, now)
+        })
+    }
+
     /// Returns the server that the change assumes to be dead, or gone from its address.
     pub(crate) fn presumed_absent<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
         match self {
@@ -220,13 +241,7 @@ fn quorum_without(
     };
     let mut working = Vec::new();
     for voter in state.servers.values().filter(|it| it.is_voter() && it.id != *id) {
-        let is_working = match probe {
-            Some(probe) if probe.wrote_noop() => probe.has_persisted(&voter.id),
-            // Without a no-op, a dead server may have the whole log too.
-            Some(probe) => probe.has_persisted(&voter.id) && appears_alive(voter),
-            None => appears_alive(voter),
-        };
-        if is_working {
+        if is_working(voter, probe) {
             working.push(&voter.id);
         }
     }
@@ -244,6 +259,15 @@ fn quorum_without(
     } else {
         Reason::QuorumAfter { healthy, quorum }
     })
+}
+
+fn is_working(server: &ServerState, probe: Option<&Probe>) -> bool {
+    match probe {
+        Some(probe) if probe.wrote_noop() => probe.has_persisted(&server.id),
+        // Without a no-op, a dead server may have the whole log too.
+        Some(probe) => probe.has_persisted(&server.id) && appears_alive(server),
+        None => appears_alive(server),
+    }
 }
 
 /// Returns whether the server responds, and the application does not report it as failed.

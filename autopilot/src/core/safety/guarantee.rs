@@ -22,7 +22,7 @@ impl Gate<'_> {
         if !cfg!(debug_assertions) {
             return;
         }
-        let Some((inputs, _)) = self.round else { return };
+        let Some((inputs, evidence)) = self.round else { return };
         let (Self { now, state, overrides, .. }, view) = (*self, &inputs.view);
         assert!(view.is_leader && view.term == inputs.term, "{change}: only this term's leader decides");
         let is_settled = view.configuration_committed && !view.configuration.is_joint();
@@ -50,6 +50,18 @@ impl Gate<'_> {
         let may_remove_leader = matches!(origin, Origin::RemoveServer | Origin::Leave);
         assert!(outgoing != Some(&view.id) || may_remove_leader, "{change}: the leader keeps its vote");
         assert!(incoming.is_none_or(|id| !overrides.is_blocked(id, now)), "{change}: an override bars it");
+        if origin.requires(Check::Listing) {
+            let is_listed = |id: &ServerId| evidence.listed.get(id).is_some_and(|until| *until > state.at);
+            let keeps_quorum = lost.is_some() || before.len().is_multiple_of(2);
+            assert!(
+                incoming.is_none_or(|id| !is_listed(id) || (promoted.is_some() && keeps_quorum)),
+                "{change}: a listed server leads, or raises the quorum"
+            );
+            assert!(
+                !is_majority(&after, is_listed) || is_majority(&before, is_listed),
+                "{change}: the listed voters form a quorum"
+            );
+        }
 
         // The engine refuses to remove the last voter.
         if let Some(probe) = probe.filter(|_| incoming.or(lost).is_some() && !after.is_empty()) {

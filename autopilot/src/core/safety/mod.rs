@@ -8,7 +8,7 @@ pub(crate) mod checks;
 pub(crate) mod gate;
 mod guarantee;
 pub(crate) mod limits;
-pub(crate) mod listed;
+pub(crate) mod listing;
 pub(crate) mod probe;
 pub(crate) mod probing;
 pub(crate) mod safe_to_stop;

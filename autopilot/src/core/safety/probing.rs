@@ -86,9 +86,15 @@ impl Probing {
         let is_decided = match &self.purpose {
             Purpose::Periodic => false,
             Purpose::Step(_) | Purpose::Removal(_) | Purpose::Move(_) => {
-                let verdict = self.purpose.check(state, overrides, Some(probe), now);
-                // These two refusals mean that more servers must persist the entry, which may still happen.
-                !matches!(verdict, Err(Reason::Unproven { .. } | Reason::QuorumAfter { .. }))
+                let verdict = self
+                    .purpose
+                    .check(state, overrides, Some(probe), now)
+                    .and_then(|()| self.purpose.check_listings(state, overrides, Some(probe), now));
+                // These refusals mean that more servers must persist the entry, which may still happen.
+                !matches!(
+                    verdict,
+                    Err(Reason::Unproven { .. } | Reason::QuorumAfter { .. } | Reason::Listed { .. })
+                )
             }
             // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too. So does the
             // server itself, whose hold otherwise cannot end early.

@@ -6,6 +6,7 @@
 
 use raft_types::{ServerId, Time};
 
+use super::listing;
 use crate::model::{Overrides, Reason, ServerState, State, StopResponse};
 
 /// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the remaining
@@ -32,6 +33,8 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
         if member.is_voter() && healthy < state.quorum {
             reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
             reasons.extend(overrides.stop_holds(state.voters.iter().filter(|id| *id != server), now));
+            let others = state.servers.values().filter(|it| it.is_voter() && it.id != *server);
+            reasons.extend(others.filter_map(|it| listing::check_reliable(state, it).err()));
         }
     }
     // A server that an unfinished change removes is no member of the state, but the cluster may still depend on it.
@@ -51,14 +54,14 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
 }
 
 /// Returns the voters that count for the stop of this server. If it is unhealthy, its stop takes nothing from clients,
-/// so voters that only replicate count too. Otherwise two servers that cannot serve could not be restarted.
+/// so listed voters and those that only replicate count too. Otherwise two servers that cannot serve could not be restarted.
 pub(crate) fn dependable_voters<'a>(
     state: &'a State,
     server: &ServerId,
 ) -> impl Iterator<Item = &'a ServerState> + use<'a> {
     let is_unhealthy = state.server(server).is_some_and(|it| !it.health.healthy);
-    state
-        .servers
-        .values()
-        .filter(move |it| it.is_undoubted_voter() || (is_unhealthy && it.is_unready_voter()))
+    state.servers.values().filter(move |it| match is_unhealthy {
+        true => it.is_undoubted_voter() || it.is_unready_voter(),
+        false => it.is_undoubted_voter() && !listing::is_listed(it),
+    })
 }

@@ -15,7 +15,7 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
 use crate::core::input::settings::Settings;
-use crate::core::safety::listed;
+use crate::core::safety::listing;
 use crate::core::safety::tolerance::{VoterSet, is_standby};
 use crate::core::safety::voter_count::{self, VoterCount};
 use crate::model::{
@@ -52,7 +52,7 @@ pub(crate) fn build_state(
     for ((member, server), history) in members.iter().zip(servers.values_mut()).zip(histories.values_mut()) {
         evaluate_member(member, &mut sources, server, history);
     }
-    let mut descriptions = reset_details(evidence, &mut servers);
+    let mut descriptions = reset_details(evidence, inputs.now, &mut servers);
     let mut state = State {
         at: inputs.now,
         first_state_at: sources.first_state_at,
@@ -70,7 +70,7 @@ pub(crate) fn build_state(
     let reached = voter_count::reached(inputs, &state);
     state.stable_size = inputs.history().stable_size;
     add_reserved_details(&mut state, evidence);
-    let eligible = mark_blocked(inputs, evidence, config, &mut state, promoter);
+    let eligible = mark_blocked(inputs, config, &mut state, promoter);
     returning::mark_stable(inputs, evidence, config, promoter, &mut state);
     describe(inputs, evidence, &mut state, promoter, &mut descriptions);
     state.stable_size =
@@ -85,15 +85,22 @@ fn add_reserved_details(state: &mut State, evidence: &Evidence) {
     }
 }
 
-/// Resets each server's `details` to this round's latency measurements. Returns the entries that the promoter set
+/// Resets each server's `details` to this round's latency measurements and listing. Returns the entries that the promoter set
 /// earlier, for reuse.
-fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
+fn reset_details(
+    evidence: &Evidence,
+    now: Time,
+    servers: &mut BTreeMap<ServerId, ServerState>,
+) -> Vec<Description> {
     let mut latencies = Cursor::new(&evidence.latencies);
     let reset = |server: &mut ServerState| {
         let mut details = take(&mut server.details);
-        details.retain(|key, _| !keys::is_latency(key));
+        details.retain(|key, _| !keys::is_reserved(key));
         if let Some(stats) = latencies.find(&server.id) {
             keys::write_latency(stats, &mut server.details);
+        }
+        if let Some(until) = evidence.listed.get(&server.id).filter(|until| **until > now) {
+            keys::write_listed_until(*until, &mut server.details);
         }
         Description { details, ..Description::default() }
     };
@@ -104,7 +111,6 @@ fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerSta
 /// in another one can choose among the rest. Returns how many servers may vote.
 pub(crate) fn mark_blocked(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Settings,
     state: &mut State,
     promoter: &mut GuardedPromoter<'_>,
@@ -120,13 +126,15 @@ pub(crate) fn mark_blocked(
         server.blocked_by = reason.map(|reason| BlockedBy { reason, earliest: None });
     }
     let input = inputs.promoter_input(config, state);
-    let unmarked = state.servers.values().filter(|server| server.blocked_by.is_none());
-    let ineligible: Vec<_> =
-        unmarked.filter_map(|it| Some((it.id.clone(), promoter.ineligibility(&input, it)?))).collect();
-    for (id, reason) in ineligible {
+    let mut barred = Vec::new();
+    for server in state.servers.values().filter(|server| server.blocked_by.is_none()) {
+        let reason =
+            promoter.ineligibility(&input, server).or_else(|| listing::check_reliable(state, server).err());
+        barred.extend(reason.map(|reason| (server.id.clone(), reason)));
+    }
+    for (id, reason) in barred {
         state.servers.entry(id).and_modify(|it| it.blocked_by = Some(BlockedBy { reason, earliest: None }));
     }
-    listed::mark(state, evidence, inputs.now);
     eligible
 }
 

@@ -72,7 +72,7 @@ impl Task {
             Preview::settle_health_with(&mut inputs, &evidence, &self.sample_views().await);
         }
         let (roster, capacity) =
-            (self.cx.run.roster.clone(), settings.capacity.unwrap_or(self.cx.run.capacity_config));
+            (self.cx.run.roster().clone(), settings.capacity.unwrap_or(self.cx.run.capacity_config()));
         let compute = move |promoter: &dyn Promoter| {
             Preview::with_capacity((&inputs, &evidence), promoter, roster, capacity)
         };

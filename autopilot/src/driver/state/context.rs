@@ -133,6 +133,6 @@ fn new_run(external: &ExternalCalls, shared: &Shared) -> Run {
     let mut run =
         Run::new(shared.term(), shared.now(), external.intervals.update, external.intervals.reconcile)
             .with_fast_repair(external.fast_repair);
-    run.chosen_modes = external.modes;
+    run.choose_modes(external.modes);
     run
 }

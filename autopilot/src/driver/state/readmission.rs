@@ -63,9 +63,9 @@ impl Readmission {
         if self.is_unsupported {
             return run.not_readmitted();
         }
-        self.left_out.retain(|id, _| run.roster.removed().any(|it| it.machine.id == *id));
+        self.left_out.retain(|id, _| run.roster().removed().any(|it| it.machine.id == *id));
         let mut findings = Vec::new();
-        for entry in run.roster.removed() {
+        for entry in run.roster().removed() {
             let Machine { id, name, .. } = &entry.machine;
             let Some((result, since)) = self.left_out.get(id) else { continue };
             if now.since(*since) < UNREPORTED_MAX {

@@ -135,8 +135,10 @@ meanings! { Reason {
         remedy: "check its disk and network";
     Self::SlowDisk { .. } => "slow-disk", "after the stop, every commit would wait for a server that takes more than 1 s to persist an entry",
         remedy: "check that server's disk";
-    Self::StopHold { .. } => "stop-hold", "another voter was approved to stop and has not restarted yet, or its machine was listed for termination",
+    Self::StopHold { .. } => "stop-hold", "another voter was approved to stop and has not restarted yet",
         remedy: "retry after the restart, or add a server";
+    Self::Listed { .. } => "listed", "the server's machine was listed for termination in the last 15 minutes, so it votes only as a last resort and does not lead",
+        remedy: "add a server, or wait";
     Self::Alarm { .. } => "alarm", "the engine reports that the cluster cannot take writes, or a joint configuration is unfinished",
         remedy: "see the finding that the message names";
     Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership is transferred because the leader is `stalled`, `unreachable`, `not-ready` or has `low-disk-space`",
@@ -151,7 +153,7 @@ meanings! { Reason {
     Self::BrokenLink { .. } => "broken-link", "the step would weaken the cluster, because one server cannot reach another",
         remedy: "check firewalls, routes and the MTU";
     Self::NoGain => "no-gain", "the leader is an outlier, but no other voter would commit writes noticeably faster";
-    Self::Ineligible { .. } => "ineligible", "the promoter does not let the server vote, or lead, at present, or its machine was listed for termination",
+    Self::Ineligible { .. } => "ineligible", "the promoter does not let the server vote, or lead, at present",
         remedy: "if unintended, change the policy or the server's tags";
     Self::TooFewEligible { .. } => "too-few-eligible", "the voter is not eligible, but its demotion would leave the cluster weaker than the promoter asks for",
         remedy: "add eligible servers, or `drain` the voter";

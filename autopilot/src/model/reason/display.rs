@@ -6,7 +6,6 @@ use raft_types::ServerId;
 
 use super::duration_text::short;
 use super::{HealthReason, Reason};
-use crate::model::Overrides;
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -179,10 +178,9 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             let limit = short(*limit);
             write!(f, "commits would wait for the slow disk of {servers} (more than {limit} per write)")
         }
-        // No approval lasts that long.
-        Reason::StopHold { server, left } if *left > Overrides::LEAVING => write!(
+        Reason::Listed { server, left } => write!(
             f,
-            "{server} was listed for termination, so its vote does not count for another {}; add a server, or wait",
+            "{server} was listed for termination, so the cluster does not rely on it for another {}",
             short(*left)
         ),
         Reason::StopHold { server, left } => write!(

@@ -368,6 +368,12 @@ pub enum Reason {
     InvalidRequest,
     /// The replicas differ, and no other running member has this server's state.
     LastWithState,
+    /// The server's machine was listed for termination, so the cluster does not rely on it yet.
+    Listed {
+        server: ServerId,
+        #[serde(with = "duration_text")]
+        left: Duration,
+    },
     /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),
@@ -390,6 +396,7 @@ impl Reason {
             | Self::Joining { left }
             | Self::Leaving { left }
             | Self::StopHold { left, .. }
+            | Self::Listed { left, .. }
             | Self::Flapping { left, .. } => Some(*left),
             _ => None,
         }

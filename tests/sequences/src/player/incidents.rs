@@ -24,6 +24,10 @@ impl<C: Cluster> Player<C> {
         use Event::*;
         let (mut incidents, mut requests) = (vec![Nothing], Vec::new());
         for server in self.script.addresses.keys().map(|id| NAMES[number(id)]) {
+            // Nobody knows of a machine before it has booted.
+            if self.script.scaler.as_ref().is_some_and(|it| it.booting.get(server) > Some(&self.now())) {
+                continue;
+            }
             incidents.extend([Crash(server), ShortReboot(server), LongReboot(server), Absence(server)]);
             incidents.extend([ZoneRestart(server), ZoneOutage(server), FlakyLink(server), StandIn(server)]);
             incidents.extend([Repair(server), Repair(server), Join, LeaderChange]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use autopilot::ServerId;
-use autopilot::capacity::Capacity;
+use autopilot::capacity::{Capacity, Machine};
 use autopilot::core::requests::Request;
 use autopilot::health::MemberReport;
 
@@ -79,6 +79,9 @@ impl<C: Cluster> Player<C> {
                 !state.server(&(*name).into()).is_some_and(|it| it.health.healthy)
                     && !self.script.involved.contains(name)
             });
+            if scaler.config.wanted_servers.is_some() {
+                self.script.judge.listed.extend(scaler.listed_unseen(&state));
+            }
             for id in capacity.terminable.iter().map(|it| &it.machine.id) {
                 if scaler.terminated.insert(id.clone()) {
                     self.trace(|| format!("the scaler terminates {id}"));
@@ -92,7 +95,7 @@ impl<C: Cluster> Player<C> {
                 self.trace(|| format!("the scaler orders {name} for {missing:?}"));
                 self.script.addresses.insert(name.into(), name.into());
                 if let Some(replaced) = &missing.replaces {
-                    self.reuse_machine(&mut scaler, name, &replaced.id);
+                    self.reuse_machine(&mut scaler, name, replaced);
                 }
             }
             for (name, at) in &scaler.booting {
@@ -105,13 +108,12 @@ impl<C: Cluster> Player<C> {
         // Without a stated size, a listing bars nothing.
         if scaler.config.wanted_servers.is_some() {
             self.script.judge.listed.extend(scaler.terminated.iter().cloned());
-            // A new server with the name or address of a listed one may be on the same machine.
+            // A new server with the name of a listed one may be on the same machine.
             for (later, first) in &scaler.predecessors {
-                if scaler.terminated.contains(first) {
+                if scaler.boot == Boot::SameName && scaler.terminated.contains(first) {
                     self.script.judge.listed.insert(later.clone());
                 }
             }
-            self.script.judge.listed.extend(scaler.may_be_listed(&self.script.judge));
         }
         self.finish_terminations(&mut scaler)?;
         self.script.scaler = Some(scaler);
@@ -119,10 +121,13 @@ impl<C: Cluster> Player<C> {
     }
 
     /// Checks that the cluster has its stated size, or says why not. A server that returned while its machine was listed may
-    /// still be terminated, so the cluster must not call it surplus until the listing has expired.
+    /// still be terminated, so the cluster must not call it surplus until the listing has expired. Nor does it know
+    /// whether the promoter wants a server that has flapped.
     pub(super) fn check_size(&mut self) -> Verdict {
-        let judge = &self.script.judge;
-        if self.size_verdict().is_err() && judge.listed.iter().any(|id| judge.running.contains_key(id)) {
+        let Script { judge, healing, .. } = &self.script;
+        if self.size_verdict().is_err()
+            && judge.running.keys().any(|id| judge.listed.contains(id) || healing.may_flap(id))
+        {
             self.wait(Capacity::LISTING_LASTS)?;
         }
         self.size_verdict()
@@ -130,22 +135,23 @@ impl<C: Cluster> Player<C> {
 
     fn size_verdict(&self) -> Verdict {
         let Some(scaler) = &self.script.scaler else { return Ok(()) };
-        scaler.check_size(self.script.setup.shape, &self.script.judge, &self.cluster.report())
+        scaler.check_size(self.script.setup, &self.script.judge, &self.cluster.report())
     }
 
     /// Gives a new server the name or address of the one that it replaces, if the provider does that.
-    fn reuse_machine(&mut self, scaler: &mut Scaler, name: Name, replaced: &ServerId) {
-        let Script { addresses, starts, judge, .. } = &self.script;
-        let address = addresses[replaced].clone();
+    fn reuse_machine(&mut self, scaler: &mut Scaler, name: Name, replaced: &Machine) {
+        let Script { addresses, starts, judge, flaky_since, .. } = &self.script;
+        let address = replaced.address.clone();
         let is_used = |id: &ServerId| {
             starts.contains_key(id)
+                || flaky_since.contains_key(id)
                 || judge.running.contains_key(id)
                 || scaler.booting.contains_key(id.as_str())
         };
         if addresses.iter().any(|(id, at)| *at == address && is_used(id)) {
             return;
         }
-        let first = scaler.first_on_machine(replaced).clone();
+        let first = scaler.first_on_machine(&replaced.id).clone();
         match scaler.boot {
             Boot::SameName => self.cluster.set_name(&name.into(), first.as_str()),
             Boot::SameAddress => _ = self.script.addresses.insert(name.into(), address),

@@ -58,6 +58,37 @@ impl Run {
         }
     }
 
+    /// Records an applied step.
+    pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
+        self.transfers.performed();
+        // The reason for a swap is about the incoming server, and the tombstone about the outgoing one.
+        let cause = match step {
+            Step::Swap { out, .. } => &self
+                .known()
+                .servers
+                .get(out)
+                .map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status }),
+            _ => details.why,
+        };
+        self.memory.performed(step, &Performed { why: cause, ..*details });
+        if let Step::Remove { id, .. } = step {
+            self.give_up_vote_of(id);
+        }
+    }
+
+    /// Records a requested removal, and whether the server was a voter.
+    pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
+        self.history_mut().removed(id, was_voter, details);
+        self.give_up_vote_of(id);
+    }
+
+    /// A voter's demotion for silence leaves the stable size, because it may return. Its removal on request lowers it.
+    fn give_up_vote_of(&mut self, id: &ServerId) {
+        if self.roster().0.get(id).is_some_and(|it| it.is_demoted) && !self.history().was_unresponsive(id) {
+            self.history_mut().lower_stable_size(1);
+        }
+    }
+
     /// Keeps a restart from ending the hold that was just placed.
     pub(crate) fn keep_hold_until_expiry(&mut self, id: &ServerId) {
         self.stop_holds.keep_until_expiry(id);
@@ -70,7 +101,7 @@ impl Run {
         why: &'a Reason,
         at: Time,
     ) -> Performed<'a> {
-        let incarnation = outgoing.and_then(|id| self.known.servers.get(id)?.incarnation);
+        let incarnation = outgoing.and_then(|id| self.known().servers.get(id)?.incarnation);
         Performed { at, term: self.term, by, why, index: None, incarnation }
     }
 }

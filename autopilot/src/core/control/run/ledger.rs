@@ -3,44 +3,90 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use raft_types::Time;
+use raft_types::{Configuration, Time};
 
-use super::Run;
+use super::transfers::Transfers;
+use super::{Carried, Run};
 use crate::core::control::stop_holds::StopHolds;
+use crate::core::control::unique_writes::recovered_as;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::model::{Config, Ledger, LedgerError, Overrides, Phase, ServerState, State};
+use crate::model::{Config, Ledger, LedgerError, Overrides, Phase, ServerState, State, Tombstone};
+
+/// What the stored ledger lacks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Storage {
+    stored_at: Time,
+    /// Whether an override, a hold or a requested removal has changed since then.
+    has_unstored_promise: bool,
+    /// The same for the marks of the roster and the listings.
+    has_unstored_mark: bool,
+    /// The tombstone of a removal that is about to be submitted.
+    next_tombstone: Option<Tombstone>,
+    recovered_as: Option<u64>,
+}
+
+impl Storage {
+    pub(super) fn observe(&mut self, configuration: &Configuration) {
+        self.recovered_as = recovered_as(configuration);
+    }
+
+    pub(super) const fn note_mark(&mut self, has_changed: bool) {
+        self.has_unstored_mark |= has_changed;
+    }
+}
 
 impl Run {
+    pub(crate) const fn note_promise(&mut self, has_changed: bool) {
+        self.storage.has_unstored_promise |= has_changed;
+    }
+
+    pub(crate) const fn has_unstored_promise(&self) -> bool {
+        self.storage.has_unstored_promise
+    }
+
+    pub(crate) const fn has_unstored_mark(&self) -> bool {
+        self.storage.has_unstored_mark
+    }
+
+    /// Adds the tombstone of a coming removal to the ledgers that are exported, until it is taken back.
+    pub(crate) fn set_next_tombstone(&mut self, tombstone: Tombstone) {
+        self.storage.next_tombstone = Some(tombstone);
+    }
+
+    pub(crate) const fn take_next_tombstone(&mut self) -> Option<Tombstone> {
+        self.storage.next_tombstone.take()
+    }
+
     /// Returns whether a standby has become stable since the ledger was stored. The caller then stores it again,
     /// so that the next leader can use that standby at once.
     #[must_use]
     pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
         let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
-        self.wake.is_some() && self.moves_votes && state.servers.values().any(is_new)
+        self.schedule.repairs_fast() && self.moves_votes && state.servers.values().any(is_new)
     }
 
     /// Records that the application stored a ledger that was exported at this time.
     pub const fn stored(&mut self, at: Time) {
-        self.are_listings_stored = true;
-        self.ledger_stored_at = at;
-        self.has_unstored_promise = false;
-        self.has_unstored_mark = false;
+        self.autoscaling.stored();
+        self.storage.stored_at = at;
+        self.storage.has_unstored_promise = false;
+        self.storage.has_unstored_mark = false;
     }
 
     /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent or marked since
     /// the ledger was stored.
     pub(crate) fn is_ledger_outdated(&self, state: &State) -> bool {
-        let stored_at = self.ledger_stored_at;
+        let stored_at = self.storage.stored_at;
         let has_new_silence =
-            self.roster.0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
+            self.roster().0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
         // The next leader would count that voter as healthy until it has missed two checks.
         let has_new_failure = state
             .servers
             .values()
             .any(|it| it.is_voter() && it.is_down() && it.health.stable_since > stored_at);
         self.may_write
-            && (self.has_unstored_mark
+            && (self.storage.has_unstored_mark
                 || has_new_silence
                 || has_new_failure
                 || self.has_new_standby(state, stored_at))
@@ -50,14 +96,14 @@ impl Run {
     #[must_use]
     pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
         let mut history = self.history().clone();
-        self.next_tombstone.iter().for_each(|tombstone| history.add_tombstone(tombstone.clone()));
+        self.storage.next_tombstone.iter().for_each(|tombstone| history.add_tombstone(tombstone.clone()));
         let mut ledger = Ledger::new(state, history, overrides, config, now)
-            .with_transfers(&self.transfers)
-            .with_promoter_memory(&self.promoter_memory)
-            .with_roster(&self.roster)
-            .with_listings(&self.listings);
-        ledger.stored.recovered_as = self.recovered_as;
-        ledger.stored.settled_voters = self.settled_voters;
+            .with_transfers(self.transfers.times())
+            .with_promoter_memory(&self.carried.promoter_memory)
+            .with_roster(self.roster())
+            .with_listings(self.autoscaling.listings());
+        ledger.stored.recovered_as = self.storage.recovered_as;
+        ledger.stored.settled_voters = self.carried.settled_voters;
         ledger.stored.held = self.stop_holds.export(overrides);
         ledger
     }
@@ -85,24 +131,20 @@ impl Run {
         let (takeover, promoter_memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
         inputs.memory = takeover.memory;
         inputs.hand = takeover.hand;
-        self.transfers = ledger.transfers(inputs.now, *age.start());
-        self.promoter_memory = promoter_memory;
-        self.settled_voters = ledger.stored.settled_voters;
-        evidence.settled_voters = self.settled_voters;
-        evidence.transfers.clone_from(&self.transfers);
-        evidence.promoter_memory.clone_from(&self.promoter_memory);
+        self.transfers = Transfers::inherited(ledger.transfers(inputs.now, *age.start()));
+        self.carried = Carried { settled_voters: ledger.stored.settled_voters, promoter_memory };
         self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
         // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
         let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
-        self.roster = ledger
+        let mut roster = ledger
             .roster(inputs.now, elapsed)
             .inherited(*age.end(), age.start().min(age.end()).saturating_sub(elapsed));
         if ledger.predates_recovery(inputs) {
-            self.roster.note_recovery(inputs);
+            roster.note_recovery(inputs);
         }
-        self.roster.inform(&inputs.view.configuration, evidence);
-        self.listings = ledger.listings(inputs.now, *age.start().min(age.end()));
-        self.inform_of_listings(&inputs.view.configuration, inputs.now, evidence);
+        self.set_roster(roster);
+        self.autoscaling.inherit(ledger.listings(inputs.now, *age.start().min(age.end())));
+        self.inform(&inputs.view.configuration, inputs.now, evidence);
         Ok(takeover.refused)
     }
 }

@@ -1,7 +1,8 @@
 //! Tests of the timers and cool-downs of a run.
 
+use super::cool_downs::COOL_DOWNS_MAX;
 use super::*;
-use crate::model::{Actor, Reason};
+use crate::model::{Actor, ClusterError, Config, KnownServer, Performed, Plan, Reason, Step};
 use crate::promoter::StablePromoter;
 use crate::testing::Situation;
 
@@ -71,9 +72,10 @@ fn cool_downs_are_bounded_and_expire_independently() {
     let error = ClusterError::Unavailable { reason: String::from("no response") };
     let step = |number: usize| Step::Demote { id: format!("n{number}").as_str().into() };
     (0..COOL_DOWNS_MAX + 6).for_each(|number| run.failed(Time::ZERO, &step(number), &error));
-    assert_eq!(run.cool_downs.len(), COOL_DOWNS_MAX);
+    assert_eq!(run.cool_downs.all().len(), COOL_DOWNS_MAX);
     let wait = |run: &Run, number| {
         run.cool_downs
+            .all()
             .iter()
             .find(|cool_down| cool_down.step == step(number))
             .map(|cool_down| cool_down.until.since(Time::ZERO))
@@ -85,7 +87,7 @@ fn cool_downs_are_bounded_and_expire_independently() {
     assert_eq!(wait(&run, 6), Some(SECOND * 80), "another step's success must not end the cool-down");
     run.failed(Time::ZERO + SECOND * 10_000, &step(6), &error);
     assert_eq!(wait(&run, 6), Some(SECOND * 10_020));
-    assert_eq!(run.cool_downs.len(), 1);
+    assert_eq!(run.cool_downs.all().len(), 1);
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use raft_types::{Configuration, ConfigurationChange};
 
 use super::*;
-use crate::core::control::roster::tracked::Tracked;
-use crate::core::control::roster::unique_writes::recovered_as;
+use crate::core::autoscaling::tracked::Tracked;
+use crate::core::control::unique_writes::recovered_as;
 use crate::core::input::settings::Settings;
 use crate::model::{
     BlockedBy, CapacityConfig, DomainTolerance, Finding, HealthReason, KnownServer, MemberReport, Metadata,
@@ -192,7 +192,7 @@ impl Fleet {
 
     fn run(&self) -> Run {
         let mut run = run_in(&self.situation);
-        run.roster = self.roster.clone();
+        run.set_roster(self.roster.clone());
         run
     }
 }

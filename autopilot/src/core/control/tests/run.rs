@@ -126,7 +126,7 @@ fn end_of_a_hold_must_be_stored() {
     let down = up.clone().failed("n3").status("n3", NodeStatus::Alive);
     let (mut run, mut overrides) = (run_in(&up), up.inputs.hand.clone());
     let ended = [&up, &down, &up].map(|it| run.end_holds(&mut overrides, &it.state(&StablePromoter)));
-    assert_eq!((ended, run.has_unstored_promise), ([vec![], vec![], vec![id("n3")]], true));
+    assert_eq!((ended, run.has_unstored_promise()), ([vec![], vec![], vec![id("n3")]], true));
 }
 
 #[test]

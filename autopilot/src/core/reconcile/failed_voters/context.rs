@@ -27,6 +27,19 @@ impl<'a> FailedVoters<'a> {
         servers.filter(|it| it.is_voter() && !it.health.healthy && !it.is_leader()).collect()
     }
 
+    /// An engine without demotions can undo nothing, so it promotes first, and removes the voter when that is due.
+    pub(super) const fn moves_votes(&self) -> bool {
+        self.input.config.removal.swap && self.inputs.capabilities.demotion
+    }
+
+    /// Returns the unhealthy followers in the order in which they hand on their votes.
+    pub(crate) fn in_order_of_replacement(&self, proposed: &[Candidate]) -> Vec<&'a ServerState> {
+        let mut voters = self.unhealthy_voters();
+        // A held voter is expected back. Among the others, the promoter knows best whom it replaces, as in a zone.
+        voters.sort_by_key(|voter| (self.is_held(voter), demotion_of(proposed, voter).is_none()));
+        voters
+    }
+
     /// Returns whether the voter is down or hung. Under the rules of hashicorp/raft-autopilot none is, so only the promoter
     /// or a removal takes a vote.
     pub(super) fn has_failed(&self, voter: &ServerState) -> bool {
@@ -119,6 +132,7 @@ const fn is_about_fewer_voters(reason: &Reason) -> bool {
             | Reason::TooFewEligible { .. }
             | Reason::QuorumAfter { .. }
             | Reason::StopHold { .. }
+            | Reason::Listed { .. }
             | Reason::BrokenLink { .. }
             | Reason::RemovalBudget { .. }
             | Reason::RemovalCoolDown { .. }

@@ -46,38 +46,47 @@ impl FailedVoters<'_> {
     /// Gives a failed voter's vote to the next server that would be promoted.
     pub(crate) fn replace(
         &self,
-        proposed: &mut [Candidate],
+        proposed: &[Candidate],
         promoter: &mut GuardedPromoter<'_>,
     ) -> Option<Candidate> {
-        // An engine without demotions can undo nothing, so it promotes first, and removes the voter when that is due.
-        if !self.input.config.removal.swap || !self.inputs.capabilities.demotion {
+        if !self.moves_votes() {
             return None;
         }
-        let mut voters = self.unhealthy_voters();
-        // A held voter is expected back. Among the others, the promoter knows best whom it replaces, as in a zone.
-        voters.sort_by_key(|voter| (self.is_held(voter), demotion_of(proposed, voter).is_none()));
+        let voters = self.in_order_of_replacement(proposed);
         if let Some(second_step) = self.second_step(&voters, proposed, promoter) {
             return Some(second_step);
         }
-        let swap = voters.iter().find_map(|voter| self.swap(voter, proposed, promoter));
-        self.prepare_first_step(&voters, proposed, promoter);
-        swap
+        for voter in voters {
+            if let Some(standby) = self.standby_for(voter, proposed, promoter)
+                && let Some(swap) = self.swap(standby, voter, proposed, promoter)
+            {
+                return Some(swap);
+            }
+        }
+        None
     }
 
-    fn swap(
+    fn standby_for(
         &self,
         voter: &ServerState,
         proposed: &[Candidate],
         promoter: &mut GuardedPromoter<'_>,
+    ) -> Option<&ServerState> {
+        // A promoter may rely on the application's reports, in which a hung voter is alive.
+        if proposed.is_empty() && self.is_hung(voter) && !self.is_held(voter) {
+            return what_if::replacement(self.input, self.safety, promoter, voter, |_| true);
+        }
+        first_promotion(self.input.state, proposed)
+    }
+
+    /// Returns the swap that gives the unhealthy voter's vote to the standby, if that is allowed.
+    pub(crate) fn swap(
+        &self,
+        standby: &ServerState,
+        voter: &ServerState,
+        proposed: &[Candidate],
+        promoter: &mut GuardedPromoter<'_>,
     ) -> Option<Candidate> {
-        let standby = match first_promotion(self.input.state, proposed) {
-            Some(standby) => standby,
-            // A promoter may rely on the application's reports, in which a hung voter is alive.
-            None if proposed.is_empty() && self.is_hung(voter) && !self.is_held(voter) => {
-                what_if::replacement(self.input, self.safety, promoter, voter, |_| true)?
-            }
-            None => return None,
-        };
         let why = self.check_replaceable(voter, proposed, promoter).ok()?;
         self.safety.check_swap(standby, voter).ok()?;
         let removed_as = match demotion_of(proposed, voter) {
@@ -89,8 +98,13 @@ impl FailedVoters<'_> {
         Some(Candidate::swap(standby, voter, removed_as, why))
     }
 
-    /// Demotes the failed voters that have no replacement, if together that raises the failure tolerance.
-    pub(crate) fn demote(&self, promoter: &mut GuardedPromoter<'_>) -> Vec<Candidate> {
+    /// Demotes the failed voters that have no replacement, if together that raises the failure tolerance. It leaves out
+    /// those for which the `others` already say as much.
+    pub(crate) fn demote(
+        &self,
+        others: [&[Candidate]; 2],
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Vec<Candidate> {
         let voters = self.input.state.voters.len();
         let mut failed = self.unhealthy_voters();
         failed.retain(|voter| self.is_up_for_demotion(voter, promoter));
@@ -115,6 +129,7 @@ impl FailedVoters<'_> {
                 candidates.push(Candidate::allowed(step, self.reason(voter, remaining)));
             }
         }
+        candidates.retain(|demotion| !others.into_iter().flatten().any(|other| other.covers(demotion)));
         candidates
     }
 

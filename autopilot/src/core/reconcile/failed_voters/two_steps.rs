@@ -7,27 +7,28 @@ use super::context::FailedVoters;
 use crate::core::input::contact::Contact;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::reconcile::plan::Candidate;
-use crate::core::reconcile::proposed_changes::{self, demotion_of};
+use crate::core::reconcile::proposed_changes::{Promotions, demotion_of};
 use crate::core::safety::limits;
 use crate::model::{Action, Reason, ServerState, Step};
 
-impl FailedVoters<'_> {
-    /// Makes each promotion beside a failed voter the first step of that voter's replacement, for the case that there is no
-    /// swap. If the second could not follow, the promotion must not raise the quorum for nothing.
-    pub(super) fn prepare_first_step(
+impl<'a> FailedVoters<'a> {
+    /// Makes a promotion beside a failed voter the first step of that voter's replacement, for the case that there is no swap.
+    /// If the second could not follow, the promotion must not raise the quorum for nothing.
+    pub(crate) fn first_step(
         &self,
-        voters: &[&ServerState],
-        proposed: &mut [Candidate],
+        proposed: &[Candidate],
         promoter: &mut GuardedPromoter<'_>,
-    ) {
-        if self.safety.config.uses_hashicorp_health_rules() || self.input.state.voters.len().is_multiple_of(2)
+    ) -> Promotions<'a> {
+        if self.safety.config.uses_hashicorp_health_rules()
+            || self.input.state.voters.len().is_multiple_of(2)
+            || !self.moves_votes()
         {
-            return;
+            return Promotions::Unrelated;
         }
         let mut obstacle = None;
-        for voter in voters.iter().filter(|it| self.has_failed(it)) {
+        for voter in self.in_order_of_replacement(proposed).into_iter().filter(|it| self.has_failed(it)) {
             match self.check_two_steps(voter, proposed, promoter) {
-                Ok(why) => return proposed_changes::mark_as_replacing(proposed, voter, &why),
+                Ok(why) => return Promotions::Replace(voter, why),
                 Err(reason) if obstacle.is_none() => obstacle = Some((&voter.id, reason.to_string())),
                 Err(_) => {}
             }
@@ -38,11 +39,13 @@ impl FailedVoters<'_> {
         {
             obstacle = Some((&suspect.id, String::from("it has missed only one check")));
         }
-        let Some((server, why)) = obstacle else { return };
         // The promotion of two servers raises the failure tolerance all the same.
-        if proposed.iter().filter(|it| it.is_allowed(Action::Promote)).count() == 1 {
-            let reason = Reason::RaisesQuorum { server: server.clone(), why };
-            proposed_changes::defer_promotions(self.inputs, self.input, proposed, &reason);
+        let is_single = proposed.iter().filter(|it| it.is_allowed(Action::Promote)).count() == 1;
+        match obstacle {
+            Some((server, why)) if is_single => {
+                Promotions::Wait(Reason::RaisesQuorum { server: server.clone(), why })
+            }
+            _ => Promotions::Unrelated,
         }
     }
 

@@ -33,7 +33,7 @@ impl Tracked<'_> {
     }
 
     /// Returns the metadata key from which the promoter takes the failure domains, if the state shows that there is one.
-    pub(super) fn domain_key(&self) -> Option<&str> {
+    pub(crate) fn domain_key(&self) -> Option<&str> {
         let state = self.state;
         let DomainTolerance { domains, .. } = state.domain_tolerance.as_ref()?;
         let name = domains.keys().next()?;
@@ -51,7 +51,7 @@ impl Tracked<'_> {
     }
 
     /// Returns whether the server counts towards a stated size.
-    pub(super) const fn is_stated_for(&self, entry: &RosterEntry) -> bool {
+    pub(crate) const fn is_stated_for(&self, entry: &RosterEntry) -> bool {
         self.config.wanted_servers.is_some() && !entry.never_votes
     }
 
@@ -74,7 +74,7 @@ impl Tracked<'_> {
 
     /// Returns whether this round promotes a server beyond the stated voters, because this one has been dead for its grace
     /// period. Without demotions, only its removal restores the number.
-    pub(super) fn promotes_successor_of(&self, voter: &ServerState) -> bool {
+    pub(crate) fn promotes_successor_of(&self, voter: &ServerState) -> bool {
         let Self { inputs, settings, state, plan, .. } = *self;
         let grace = settings.removal.voter_after.unwrap_or(settings.server_stabilization_time);
         !inputs.capabilities.demotion

@@ -5,7 +5,7 @@ use super::tracked::Tracked;
 use crate::model::{Machine, NodeStatus, Phase, Roster, RosterEntry, Slot};
 
 impl Roster {
-    pub(super) fn note_reuse(&mut self, round: &Tracked<'_>) {
+    pub(crate) fn note_reuse(&mut self, round: &Tracked<'_>) {
         let Tracked { inputs, state, .. } = *round;
         for entry in self.0.values_mut() {
             let Machine { id, .. } = &entry.machine;

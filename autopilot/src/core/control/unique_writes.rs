@@ -8,7 +8,7 @@
 
 use raft_types::Configuration;
 
-use super::tracked::Tracked;
+use crate::core::autoscaling::tracked::Tracked;
 use crate::core::input::inputs::Inputs;
 use crate::model::{Phase, Roster, Slot, UniqueWrites};
 

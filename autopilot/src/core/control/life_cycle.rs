@@ -42,8 +42,8 @@ use std::time::Duration;
 
 use raft_types::{Configuration, ServerId, Time};
 
-use super::tracked::Tracked;
 use crate::compat;
+use crate::core::autoscaling::tracked::Tracked;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::model::{
@@ -150,10 +150,6 @@ impl Roster {
             entry.is_succeeded &= age <= Ledger::AGE_MAX;
         }
         self
-    }
-
-    pub(crate) fn removed(&self) -> impl Iterator<Item = &RosterEntry> {
-        self.0.values().filter(|entry| entry.phase == Phase::Removed)
     }
 
     /// Adds what the next round must know.

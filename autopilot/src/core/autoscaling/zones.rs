@@ -31,10 +31,15 @@ impl<'a> Zones<'a> {
 
     /// Returns how many domains may fail once this server is gone, if the votes are spread as evenly as possible.
     pub(super) fn tolerance_without(&self, server: &RosterEntry) -> usize {
+        self.tolerance(Some(server))
+    }
+
+    pub(super) fn tolerance(&self, without: Option<&RosterEntry>) -> usize {
         let Some(key) = self.key else { return 0 };
         let mut votes = Vec::new();
         for (domain, size) in &self.sizes {
-            let size = (size - usize::from(*domain == server.tags.get(key))).min(self.voters);
+            let size =
+                (size - usize::from(without.is_some_and(|it| *domain == it.tags.get(key)))).min(self.voters);
             match domain {
                 Some(_) => votes.push(size),
                 None => votes.extend(std::iter::repeat_n(1, size)),

@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use super::tracked::Tracked;
-use crate::core::safety::listed;
 use crate::core::safety::voter_count::VoterCount;
 use crate::model::{
     Capacity, MissingServer, Phase, Reason, Roster, RosterEntry, Slot, TerminableServer, TerminationCause,
@@ -117,7 +116,7 @@ impl RosterEntry {
             && (self.was_missing || round.is_stated_for(self))
             && server.is_stable(round.inputs.now)
             // Otherwise a listing would renew itself, although the promoter wants the server.
-            && ((server.never_votes() && !listed::is_barred(server)) || is_unwanted)
+            && (server.never_votes() || is_unwanted)
             // The machines that are listed may all be terminated at once, and so be the last with their state.
             && round.evidence.distinct_states().all(|holders| !holders.contains(&server.id))
             // A promoter need not announce its upgrade.

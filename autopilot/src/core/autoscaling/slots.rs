@@ -45,7 +45,7 @@ enum Placement {
 }
 
 impl Roster {
-    pub(super) fn assign_slots(&mut self, round: &Tracked<'_>) {
+    pub(crate) fn assign_slots(&mut self, round: &Tracked<'_>) {
         let now = round.inputs.now;
         let request_lasts =
             round.config.missing_after.saturating_mul(BOOT_IN_REBOOTS).clamp(REQUEST_MIN, REQUEST_MAX);
@@ -180,7 +180,7 @@ impl Roster {
         }
     }
 
-    pub(super) fn assigned(&self) -> impl Iterator<Item = &RosterEntry> {
+    pub(crate) fn assigned(&self) -> impl Iterator<Item = &RosterEntry> {
         self.0.values().filter(|entry| entry.slot == Slot::Assigned)
     }
 
@@ -189,7 +189,7 @@ impl Roster {
     }
 
     /// Returns the number of slots that are held by servers that may vote.
-    pub(super) fn voter_slots(&self) -> usize {
+    pub(crate) fn voter_slots(&self) -> usize {
         self.assigned().filter(|entry| !entry.never_votes).count()
     }
 }

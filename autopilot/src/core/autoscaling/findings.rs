@@ -18,12 +18,36 @@ impl Roster {
         let mut findings: Vec<_> = unique.take(REPEATS_MAX).chain(undecided.take(REPEATS_MAX)).collect();
         findings.extend(alive_after_leaving(round).take(REPEATS_MAX));
         findings.extend(too_small(round));
+        findings.extend(self.zone_without_vote(round));
         // An upgrade adds servers on purpose, and its status says when the old ones can go. While the replicas differ, the
         // choice of a state comes before that of a server.
         if !matches!(round.voter_count(), VoterCount::Migrating(_)) && !round.state.replicas_differ() {
             findings.extend(self.surplus_voters(round).or_else(|| self.surplus_servers(round, capacity)));
         }
         findings
+    }
+
+    /// Reports a listed standby whose vote would let the cluster survive the loss of another failure domain.
+    fn zone_without_vote(&self, round: &Tracked<'_>) -> Option<Finding> {
+        let state = round.state;
+        let actual = state.domain_tolerance.as_ref()?.worst;
+        // Otherwise the tolerance of servers is lower too, and has its own finding.
+        if state.healthy_voters_count() < state.voters.len() {
+            return None;
+        }
+        let wait = |it: &RosterEntry| {
+            Some(&round.member(it)?.blocked_by.as_ref()?.reason)
+                .filter(|it| matches!(it, Reason::Listed { .. }))
+        };
+        let (waiting, reason) = self.0.values().find_map(|it| Some((&it.machine, wait(it)?)))?;
+        let servers = self.0.values().filter(|it| round.votes(it) || wait(it).is_some());
+        let possible = Zones::new(servers, state.voters.len(), round).tolerance(None);
+        let text = format!(
+            "the tolerance of failure domains is {actual} and could be {possible}: standby {} is not promoted ({reason}); \
+             wait, or add a server there",
+            waiting.name
+        );
+        (possible > actual).then(|| Finding::new(notes::LOW_TOLERANCE, text).about(waiting.id.clone()))
     }
 
     fn surplus_voters(&self, round: &Tracked<'_>) -> Option<Finding> {
@@ -61,10 +85,11 @@ impl Roster {
     }
 
     fn surplus_servers(&self, round: &Tracked<'_>, capacity: &Capacity) -> Option<Finding> {
+        let stabilization = round.settings.server_stabilization_time;
         let stays = |it: &&RosterEntry| {
             round.is_stated_for(it)
-                && round.member(it).is_some_and(|it| it.is_stable(round.inputs.now))
-                // One that was listed may be about to go, unless it only has the name or address of such a server.
+                && round.member(it).is_some_and(|it| it.health.is_stable(stabilization, round.inputs.now))
+                // One that was listed may be about to go, unless it only has the name of such a server.
                 && (it.slot == Slot::Pending || !round.evidence.listed.contains_key(&it.machine.id))
                 && capacity.terminable.iter().all(|listed| listed.machine.id != it.machine.id)
         };

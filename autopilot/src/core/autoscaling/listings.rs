@@ -1,5 +1,5 @@
 //! Remembers which machines an autoscaler may be terminating. A provider takes minutes, and the cluster never learns when it
-//! has finished. `safety::listed` says what follows for their servers.
+//! has finished. `safety::listing` says what follows for their servers.
 
 use raft_types::{Configuration, ServerId, Time};
 
@@ -51,9 +51,8 @@ impl Listings {
 }
 
 impl Listing {
-    /// A new server with the name or address of a listed one may run on the same machine.
+    /// A new server with the name of a listed one may run on the same machine. Addresses pass from one machine to another.
     fn concerns(&self, id: &ServerId, roster: &Roster) -> bool {
-        self.machine.id == *id
-            || roster.0.get(id).is_some_and(|it| self.machine.may_be(&it.machine.name, &it.machine.address))
+        self.machine.id == *id || roster.0.get(id).is_some_and(|it| it.machine.name == self.machine.name)
     }
 }
