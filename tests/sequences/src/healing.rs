@@ -337,6 +337,10 @@ impl Healing {
                 (self.size, missing) = (self.size.saturating_sub(1).max(voters), missing - 1);
             }
         }
+        // Another replacement may have followed the second step.
+        if let Some(idle) = &mut self.idle_promotion {
+            idle.seen_at = judge.now;
+        }
         // A step can make a better set possible, but does not restart the time for one that was due already.
         self.possible_from = self.better.as_ref().map_or(judge.now, |(due, _)| judge.now.min(*due));
         // Only a server that autopilot removed by itself returns as a voter at once.
@@ -347,6 +351,7 @@ impl Healing {
         if majority(voters) > majority(voters_before)
             && tolerance(after, judge) <= tolerance(&before, judge)
             && !self.was_requested
+            && voters > self.setup.min_quorum
         {
             // The promotion came after the last observation, so the voter was down by then.
             let is_down = |id: &&ServerId| {
@@ -381,8 +386,8 @@ impl Healing {
         let is_over = self.configuration.voters().count() != voters_before + 1
             || judge.running.contains_key(down)
             || !self.configuration.is_voter(down);
-        // An event between the two steps may delay the second.
-        if is_over || self.busy_until >= *seen_at {
+        // An event or a suspension between the two steps may delay the second.
+        if is_over || self.busy_until.max(self.suspended_until) >= *seen_at {
             self.idle_promotion = None;
         } else if judge.now > *seen_at {
             let voters = judge.voters();

@@ -17,6 +17,8 @@ const MISSING_AFTER: Duration = Duration::from_secs(20);
 const QUOTA: usize = 7;
 /// How long a slow provider needs to terminate a machine. It outlasts two settled events.
 const SLOW_TERMINATION: Duration = Duration::from_secs(120);
+/// From a server's return until it is healthy, and the ledger says so.
+const NOTICED_AFTER: Duration = Duration::from_secs(9);
 /// After how long the voters must have followed the last event.
 const REACTION: Duration = Duration::from_secs(30);
 const LISTED_UNTIL: &str = "autopilot.listed-until";
@@ -35,7 +37,7 @@ pub enum Size {
 pub enum Boot {
     /// Before a long reboot ends.
     Quick,
-    /// After it has ended. A termination takes two minutes.
+    /// After it has ended, but before the request expires. A termination takes two minutes.
     Slow,
     /// Quickly, and never in the requested zone.
     WrongZone,
@@ -59,6 +61,10 @@ pub(crate) struct Scaler {
     started: usize,
     /// Whether the cluster has lacked a quorum, which delays a machine that has booted.
     had_outage: bool,
+    /// Whether it has had more members than its stated size.
+    had_surplus: bool,
+    /// The voters at the last check.
+    voters: BTreeSet<ServerId>,
     /// The servers whose machines were listed, and when the provider stops each that it has not stopped yet.
     pub(crate) terminated: BTreeSet<ServerId>,
     pub(crate) terminating: BTreeMap<ServerId, Duration>,
@@ -88,6 +94,8 @@ impl Scaler {
             booting: BTreeMap::new(),
             started: 0,
             had_outage: false,
+            had_surplus: false,
+            voters: BTreeSet::new(),
             terminated: BTreeSet::new(),
             terminating: BTreeMap::new(),
             predecessors: BTreeMap::new(),
@@ -103,6 +111,7 @@ impl Scaler {
 
     pub(crate) fn observe(&mut self, judge: &Judge) {
         self.had_outage |= judge.is_overwhelmed;
+        self.had_surplus |= Some(judge.configuration.servers().len()) > self.config.wanted_servers;
         for id in judge.configuration.servers().iter().map(|it| &it.id) {
             if judge.running.contains_key(id) || !self.ran_at.contains_key(id) {
                 self.ran_at.insert(id.clone(), judge.now);
@@ -112,8 +121,8 @@ impl Scaler {
             self.overwhelmed_at = judge.now;
         }
         for (id, ran_at) in &self.ran_at {
-            if let Some(since) = judge.running.get(id) {
-                if self.overwhelmed_at.max(*since) + DETECTION <= judge.now {
+            if let Some(since) = judge.running.get(id).filter(|_| judge.configuration.server(id).is_some()) {
+                if self.overwhelmed_at.max(*since) + NOTICED_AFTER <= judge.now {
                     self.absent_since.remove(id);
                 }
                 continue;
@@ -126,11 +135,12 @@ impl Scaler {
         }
     }
 
-    /// Returns the missing servers that the cluster treats as listed. A listing may be too short for the scaler to see.
+    /// Returns the servers that the cluster treats as listed, as far as it has had a cause. A listing may be too short for the
+    /// scaler to see.
     pub(crate) fn listed_unseen(&self, state: &State) -> Vec<ServerId> {
-        let is_listed =
-            |id: &&ServerId| state.server(id).is_some_and(|it| it.details.contains_key(LISTED_UNTIL));
-        self.were_missing.iter().filter(is_listed).cloned().collect()
+        let has_cause = |id: &ServerId| self.were_missing.contains(id) || self.had_surplus;
+        let listed = state.servers.values().filter(|it| it.details.contains_key(LISTED_UNTIL));
+        listed.map(|it| it.id.clone()).filter(has_cause).collect()
     }
 
     /// Orders a machine, and returns its name. The name decides the zone.
@@ -150,7 +160,7 @@ impl Scaler {
             .find(|it| is_free(it) && is_placed(it))
             .filter(|_| self.started <= QUOTA + self.absences.len());
         let name = name.ok_or_else(|| format!("the cluster does not stop asking: {missing:?}"))?;
-        self.booting.insert(name, now + Duration::from_secs(if self.boot == Boot::Slow { 80 } else { 4 }));
+        self.booting.insert(name, now + Duration::from_secs(if self.boot == Boot::Slow { 70 } else { 4 }));
         Ok(name)
     }
 
@@ -162,25 +172,28 @@ impl Scaler {
         Ok(())
     }
 
-    /// Checks that the other voters would lose nothing if the terminations ended now, unless one of them has failed.
-    /// `quiet_for` is the time since the last event.
-    pub(crate) fn check_voters(&self, judge: &Judge, quiet_for: Duration) -> Verdict {
-        let voters = judge.configuration.voters().map(|it| &it.id);
-        let (listed, others): (Vec<_>, Vec<_>) = voters.partition(|id| self.terminating.contains_key(id));
+    /// Checks that the servers whose machines are being terminated vote only as a last resort. `quiet_for` is the time since
+    /// the last event.
+    pub(crate) fn check_voters(&mut self, setup: Setup, judge: &Judge, quiet_for: Duration) -> Verdict {
+        let voters: BTreeSet<_> = judge.configuration.voters().map(|it| it.id.clone()).collect();
+        let before = std::mem::replace(&mut self.voters, voters.clone());
+        let (listed, others): (Vec<_>, Vec<_>) =
+            voters.iter().partition(|id| self.terminating.contains_key(id));
         // Without a stated size, a termination is an ordinary failure.
-        if self.config.wanted_servers.is_none() {
+        if self.config.wanted_servers.is_none() || listed.is_empty() {
             return Ok(());
         }
         let quorum = judge.configuration.quorum();
-        if listed.len() >= quorum {
-            return Err(format!("the listed voters are a quorum: {listed:?} vote beside {others:?}"));
-        }
-        if listed.is_empty() || !others.iter().all(|id| judge.running.contains_key(id)) {
-            return Ok(());
-        }
-        let broken = if others.iter().filter(|id| !judge.is_held(id)).count() < quorum {
+        let has_no_failure = others.iter().all(|id| judge.running.contains_key(id));
+        let is_at_rest = has_no_failure && quiet_for >= REACTION;
+        let has_raised_quorum =
+            quorum > before.len() / 2 + 1 && voters.difference(&before).all(|id| listed.contains(&id));
+        let is_spare = voters.len().is_multiple_of(2) && voters.len() > setup.min_quorum.max(3);
+        let broken = if listed.len() >= quorum {
+            "the only copies of a write"
+        } else if has_no_failure && others.iter().filter(|id| !judge.is_held(id)).count() < quorum {
             "the quorum"
-        } else if quorum > others.len() / 2 + 1 && quiet_for >= REACTION {
+        } else if has_raised_quorum || (is_at_rest && is_spare) {
             "tolerance"
         } else {
             return Ok(());
@@ -195,9 +208,9 @@ impl Scaler {
 
     fn check_listing(&self, id: &ServerId, judge: &Judge) -> Verdict {
         let is_successor = |later: &ServerId| {
-            // The name or address is this server's again once it runs and the later one was removed or terminated.
-            let is_given_up = judge.running.contains_key(id)
-                && (judge.removed.contains(later) || self.terminated.contains(later));
+            // The name or address is this server's again if it has run since the later one was a member.
+            let is_given_up =
+                judge.configuration.server(later).is_none() && self.ran_at.get(id) > self.ran_at.get(later);
             number(later) > number(id)
                 && self.first_on_machine(later) == self.first_on_machine(id)
                 && !is_given_up
@@ -220,8 +233,8 @@ impl Scaler {
         Err(format!("{broken}: {id}"))
     }
 
-    /// Checks that a cluster at rest has its stated size. It cannot give back a voter, a barred server, or one that an
-    /// operator may have plans for, and must then have a finding.
+    /// Checks that a cluster at rest has its stated size. It cannot give back a voter, a barred server, one with another's
+    /// name, or one that an operator may have plans for, and must then have a finding.
     pub(crate) fn check_size(&self, setup: Setup, judge: &Judge, report: &Report) -> Verdict {
         let Some(wanted) = self.config.wanted_servers.map(|it| it.max(judge.target).max(setup.min_quorum))
         else {
@@ -233,12 +246,20 @@ impl Scaler {
         // Of several late machines, the cluster cannot tell whether each is one that it has asked for.
         let may_be_unasked =
             self.is_bypassed || (self.started > 1 && (self.boot == Boot::Slow || self.had_outage));
-        let may_keep =
-            may_be_unasked || may_be_last_copy || !setup.shape.has_target() || !judge.bars.is_empty();
+        let shares_name = self.predecessors.values().any(|it| judge.running.contains_key(it));
+        let may_keep = may_be_unasked
+            || may_be_last_copy
+            || shares_name
+            || !setup.shape.has_target()
+            || size <= setup.voters_max(judge.target)
+            || !judge.bars.is_empty();
         let says_so = report.findings.iter().any(|it| it.code.starts_with("surplus-"));
         if size == wanted || (size > wanted && may_keep && says_so) {
             return Ok(());
         }
-        Err(format!("the cluster does not end at its stated size: {size} servers run, not {wanted}"))
+        let findings: Vec<_> = report.findings.iter().map(|it| &it.code).collect();
+        Err(format!(
+            "the cluster does not end at its stated size: {size} servers run, not {wanted}, with the findings {findings:?}"
+        ))
     }
 }

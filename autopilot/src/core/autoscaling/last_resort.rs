@@ -28,7 +28,7 @@ impl LastResort<'_> {
         if safety.evidence.listed.is_empty() {
             return Vec::new();
         }
-        let mut candidates = self.promotions(promoter);
+        let mut candidates = Vec::new();
         for voter in input.voters() {
             let Err(reason) = check_reliable(input.state, voter) else { continue };
             if voter.is_leader() {
@@ -38,6 +38,7 @@ impl LastResort<'_> {
                 candidates.extend(self.hand_back(voter, reason, promoter));
             }
         }
+        candidates.extend(self.promotions(promoter));
         candidates
     }
 

@@ -5,6 +5,7 @@
 //! `life_cycle` and `unique_writes` keep the roster of servers. `dry_run` and `replay` run rounds whose steps are not taken.
 
 pub(crate) mod clock;
+mod cool_downs;
 pub(crate) mod dry_run;
 pub(crate) mod ledger;
 mod life_cycle;
@@ -14,6 +15,7 @@ pub(crate) mod replay;
 pub(crate) mod round;
 pub(crate) mod run;
 mod stop_holds;
+mod transfers;
 mod unique_writes;
 mod wake;
 

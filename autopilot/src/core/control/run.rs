@@ -1,31 +1,26 @@
 //! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
 //! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
 //!
-//! Each file of this module keeps the state of one subject.
+//! Each file of this module has the methods for one subject.
 
 mod changes;
-mod cool_downs;
 mod ledger;
+mod parts;
 mod responses;
 mod roster;
 mod schedule;
-mod transfers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_types::{Configuration, LogIndex, ServerId, Term, Time};
 
-use self::cool_downs::CoolDowns;
-use self::ledger::Storage;
-use self::responses::Responses;
-use self::roster::Members;
-use self::schedule::Schedule;
-pub use self::schedule::Trigger;
-use self::transfers::Transfers;
+use self::parts::{Carried, Members, Responses, Schedule, Storage};
+use super::cool_downs::CoolDowns;
 use super::measurements::Measurements;
 use super::round::Round;
 use super::stop_holds::StopHolds;
+use super::transfers::Transfers;
 use crate::core::autoscaling::state::Autoscaling;
 use crate::core::input::evidence::{Evidence, witnesses};
 use crate::core::input::inputs::{Inputs, Mode};
@@ -33,14 +28,26 @@ use crate::core::safety::probe::Probe;
 use crate::core::safety::voter_count;
 use crate::core::update::progress;
 use crate::model::{
-    Capabilities, ClusterView, HealthReason, History, Latency, MemberReport, MemoryEntries, NodeStatus,
-    Overrides, ServerState, ServerStats, State, Witnesses,
+    Capabilities, ClusterView, HealthReason, History, Latency, MemberReport, NodeStatus, Overrides,
+    ServerState, ServerStats, State, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
 const AGE_MAX_INTERVALS: u32 = 3;
 /// How long a new leader waits for the first responses from the other servers.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
+
+/// Why an update runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trigger {
+    /// The update interval has passed.
+    Interval,
+    /// A step may have become possible, or the leader is faulty.
+    Repair,
+    /// A server that rejoined after its removal is awaiting promotion.
+    Return,
+}
 
 /// The state that one autopilot run carries between rounds.
 ///
@@ -67,14 +74,6 @@ pub struct Run {
     storage: Storage,
     members: Members,
     autoscaling: Autoscaling,
-}
-
-/// The results of a round that the next one needs beside its history, also under another leader.
-#[derive(Clone, Debug, Default)]
-struct Carried {
-    /// See [`Evidence::settled_voters`].
-    settled_voters: Option<usize>,
-    promoter_memory: MemoryEntries,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::record_responses`].
@@ -176,7 +175,7 @@ impl Run {
     /// Ends the stop holds of servers that have restarted and are healthy, and returns those servers. Call it after
     /// each round and after placing a hold.
     pub fn end_holds(&mut self, overrides: &mut Overrides, state: &State) -> Vec<ServerId> {
-        let ended = self.stop_holds.end(overrides, state, self.responses.known());
+        let ended = self.stop_holds.end(overrides, state, &self.responses.known);
         // The next leader would not know of the restart.
         self.note_promise(!ended.is_empty());
         ended
@@ -228,9 +227,9 @@ impl Run {
         let known = self.known().clone();
         let config = self.settings();
         let mut evidence = self.measurements.evidence(requested_at, &config, &view, &known);
-        evidence.modes = self.chosen_modes();
+        evidence.modes = self.responses.chosen_modes;
         self.inform(&view.configuration, requested_at, &mut evidence);
-        self.storage.observe(&view.configuration);
+        self.note_recovery(&view.configuration);
         let members =
             view.configuration.servers().iter().map(|it| &it.id).filter(|_| config.health.witnesses > 0);
         for id in members.filter(|id| !known.is_alive(id) && **id != view.id) {
@@ -250,7 +249,7 @@ impl Run {
             fetched,
             stats_age_max: self.age_max(),
             mode,
-            next_reconcile: Some(self.schedule.next_reconcile().max(requested_at)),
+            next_reconcile: Some(self.schedule.next_reconcile.max(requested_at)),
             reconciliation_enabled,
             cool_downs: self.cool_downs.all().to_vec(),
             hand: overrides,
@@ -261,6 +260,10 @@ impl Run {
             memory: std::mem::take(self.history_mut()),
         };
         (inputs, evidence)
+    }
+
+    fn carry(&mut self, carried: Carried) {
+        self.carried = carried;
     }
 
     /// Adds what earlier rounds have found, also those of the previous leader.

@@ -111,7 +111,7 @@ fn change_that_breaks_the_guarantee_panics() {
         let round = Some((inputs, &Evidence::default()));
         let gate = Gate { now: inputs.now, state, overrides: inputs.overrides(), round };
         let assert = std::panic::AssertUnwindSafe(|| {
-            gate.assert_kept(origin, &change, &Reason::Requested, Some(&probe))
+            gate.assert_kept(origin, &change, &Reason::Requested, Some(&probe));
         });
         let message = std::panic::catch_unwind(assert).err().map(|it| *it.downcast::<String>().unwrap());
         assert_eq!(message, expected.map(|text| format!("{change}: {text}")));

@@ -106,7 +106,7 @@ pub(crate) fn reached(inputs: &Inputs, state: &State) -> Option<usize> {
         voter.is_stable(inputs.now) || voter.health.is_stable(state.server_stabilization_time, inputs.now)
     };
     let mut all = state.servers.values().filter(|server| server.is_voter());
-    match voters > 0 && all.all(|voter| is_stable(voter)) {
+    match voters > 0 && all.all(is_stable) {
         true => Some(reduced.unwrap_or_default().max(voters)),
         false => reduced,
     }

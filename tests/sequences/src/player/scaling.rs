@@ -80,7 +80,11 @@ impl<C: Cluster> Player<C> {
                     && !self.script.involved.contains(name)
             });
             if scaler.config.wanted_servers.is_some() {
-                self.script.judge.listed.extend(scaler.listed_unseen(&state));
+                for id in scaler.listed_unseen(&state) {
+                    if self.script.judge.listed.insert(id) {
+                        self.script.healing.delay(self.now());
+                    }
+                }
             }
             for id in capacity.terminable.iter().map(|it| &it.machine.id) {
                 if scaler.terminated.insert(id.clone()) {
@@ -161,7 +165,11 @@ impl<C: Cluster> Player<C> {
     }
 
     fn finish_terminations(&mut self, scaler: &mut Scaler) -> Verdict {
-        scaler.check_voters(&self.script.judge, self.now().saturating_sub(self.script.eventful_until))?;
+        scaler.check_voters(
+            self.script.setup,
+            &self.script.judge,
+            self.now().saturating_sub(self.script.eventful_until),
+        )?;
         for (id, at) in scaler.terminating.clone() {
             if self.now() < at {
                 self.stay_busy(Duration::ZERO);

@@ -4,7 +4,7 @@ use raft_types::{LogIndex, ServerId, Time};
 
 use super::Run;
 use crate::core::safety::gate::Permit;
-use crate::model::{Actor, Change, ClusterError, EventKind, Overrides, Performed, Reason, Step};
+use crate::model::{Actor, Change, ClusterError, EventKind, Overrides, Performed, PlannedStep, Reason, Step};
 
 impl Run {
     /// Records the engine's response to a change, and returns the kind of its event.
@@ -87,6 +87,36 @@ impl Run {
         if self.roster().0.get(id).is_some_and(|it| it.is_demoted) && !self.history().was_unresponsive(id) {
             self.history_mut().lower_stable_size(1);
         }
+    }
+
+    /// Records a failed step and starts its cool-down, unless the error only reports a leadership or configuration
+    /// state that the next round will see.
+    ///
+    /// The cool-down is two intervals, plus one for each other step in cool-down. However many steps keep failing,
+    /// there is then a round in which all of them wait and another step gets its turn.
+    pub fn failed(&mut self, now: Time, step: &Step, error: &ClusterError) {
+        self.transfers.failed();
+        // The same replacement is made in two steps instead. A retry shows that it cannot be.
+        let is_refused_swap = matches!((step, error), (Step::Swap { .. }, ClusterError::Unsupported { .. }));
+        if is_refused_swap && !self.cool_downs.contains(step, now) {
+            self.reconcile_soon(now);
+        }
+        self.cool_downs.failed(now, step, error, self.schedule.reconcile_interval);
+    }
+
+    /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
+    pub(crate) fn record_found_alive(&mut self, step: &Step) {
+        self.cool_downs.found_alive(step);
+    }
+
+    /// Forgets which servers were found alive, so that each is checked again.
+    pub fn recheck_dead_servers(&mut self) {
+        self.cool_downs.forget_found_alive();
+    }
+
+    /// Counts a step that is about to be taken towards the limit on transfers, if it is an optional one.
+    pub(crate) fn count_optional_transfer(&mut self, planned: &PlannedStep, now: Time) {
+        self.transfers.count(planned, now);
     }
 
     /// Keeps a restart from ending the hold that was just placed.

@@ -5,38 +5,26 @@ use std::time::Duration;
 
 use raft_types::{Configuration, Time};
 
-use super::transfers::Transfers;
-use super::{Carried, Run};
+use super::Run;
+use super::parts::Carried;
 use crate::core::control::stop_holds::StopHolds;
+use crate::core::control::transfers::Transfers;
 use crate::core::control::unique_writes::recovered_as;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::model::{Config, Ledger, LedgerError, Overrides, Phase, ServerState, State, Tombstone};
+use crate::model::{
+    Config, Ledger, LedgerError, Overrides, Phase, RosterEntry, ServerState, Slot, State, Tombstone,
+};
 
-/// What the stored ledger lacks.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Storage {
-    stored_at: Time,
-    /// Whether an override, a hold or a requested removal has changed since then.
-    has_unstored_promise: bool,
-    /// The same for the marks of the roster and the listings.
-    has_unstored_mark: bool,
-    /// The tombstone of a removal that is about to be submitted.
-    next_tombstone: Option<Tombstone>,
-    recovered_as: Option<u64>,
-}
-
-impl Storage {
-    pub(super) fn observe(&mut self, configuration: &Configuration) {
-        self.recovered_as = recovered_as(configuration);
+impl Run {
+    pub(super) fn note_recovery(&mut self, configuration: &Configuration) {
+        self.storage.recovered_as = recovered_as(configuration);
     }
 
     pub(super) const fn note_mark(&mut self, has_changed: bool) {
-        self.has_unstored_mark |= has_changed;
+        self.storage.has_unstored_mark |= has_changed;
     }
-}
 
-impl Run {
     pub(crate) const fn note_promise(&mut self, has_changed: bool) {
         self.storage.has_unstored_promise |= has_changed;
     }
@@ -63,7 +51,7 @@ impl Run {
     #[must_use]
     pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
         let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
-        self.schedule.repairs_fast() && self.moves_votes && state.servers.values().any(is_new)
+        self.schedule.wake.is_some() && self.moves_votes && state.servers.values().any(is_new)
     }
 
     /// Records that the application stored a ledger that was exported at this time.
@@ -74,12 +62,17 @@ impl Run {
         self.storage.has_unstored_mark = false;
     }
 
-    /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent or marked since
-    /// the ledger was stored.
+    /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent, returned or
+    /// been marked since the ledger was stored.
     pub(crate) fn is_ledger_outdated(&self, state: &State) -> bool {
         let stored_at = self.storage.stored_at;
-        let has_new_silence =
-            self.roster().0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
+        // The next leader would add a server's next absence to its last one, and find it missing too early.
+        let is_back = |it: &RosterEntry| it.phase == Phase::Serving && it.slot == Slot::Assigned;
+        let has_new_phase = self
+            .roster()
+            .0
+            .values()
+            .any(|it| (it.phase == Phase::Silent || is_back(it)) && it.since > stored_at);
         // The next leader would count that voter as healthy until it has missed two checks.
         let has_new_failure = state
             .servers
@@ -87,7 +80,7 @@ impl Run {
             .any(|it| it.is_voter() && it.is_down() && it.health.stable_since > stored_at);
         self.may_write
             && (self.storage.has_unstored_mark
-                || has_new_silence
+                || has_new_phase
                 || has_new_failure
                 || self.has_new_standby(state, stored_at))
     }
@@ -132,7 +125,7 @@ impl Run {
         inputs.memory = takeover.memory;
         inputs.hand = takeover.hand;
         self.transfers = Transfers::inherited(ledger.transfers(inputs.now, *age.start()));
-        self.carried = Carried { settled_voters: ledger.stored.settled_voters, promoter_memory };
+        self.carry(Carried { settled_voters: ledger.stored.settled_voters, promoter_memory });
         self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
         // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
         let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };

@@ -5,21 +5,9 @@ use raft_types::Time;
 use super::Run;
 use crate::core::input::inputs::KnownServers;
 use crate::core::input::settings::Settings;
-use crate::model::{ChosenModes, Config, KnownServer, Modes, VoterFloor};
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Responses {
-    config: Option<Config>,
-    chosen_modes: ChosenModes,
-    known: KnownServers,
-    known_at: Time,
-}
-
-impl Responses {
-    pub(super) const fn known(&self) -> &KnownServers {
-        &self.known
-    }
-}
+#[cfg(feature = "tokio")]
+use crate::model::ChosenModes;
+use crate::model::{Config, KnownServer, Modes, VoterFloor};
 
 impl Run {
     /// See [`Builder::fallback_voter_floor`](crate::Builder::fallback_voter_floor).
@@ -69,7 +57,7 @@ impl Run {
     #[must_use]
     pub fn modes(&self) -> Modes {
         let Settings { health_rules, voter_floor, transfer_limit, .. } = self.settings();
-        Modes { health_rules, voter_floor, transfer_limit, fast_repair: self.schedule.repairs_fast() }
+        Modes { health_rules, voter_floor, transfer_limit, fast_repair: self.schedule.wake.is_some() }
     }
 
     /// Returns the latest server list from the application.
@@ -81,9 +69,5 @@ impl Run {
     #[cfg(feature = "tokio")]
     pub(crate) const fn choose_modes(&mut self, modes: ChosenModes) {
         self.responses.chosen_modes = modes;
-    }
-
-    pub(super) const fn chosen_modes(&self) -> ChosenModes {
-        self.responses.chosen_modes
     }
 }

@@ -11,14 +11,6 @@ use crate::model::{Actor, Capacity, CapacityConfig, Finding, Machine, Overrides,
 use crate::notes;
 use crate::promoter::Requirements;
 
-/// The present and former members.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Members {
-    roster: Roster,
-    /// The position in the rotation of calls to removed servers.
-    calls: usize,
-}
-
 impl Run {
     /// How many removed servers are called at once.
     pub(crate) const CALLS_MAX: usize = 16;
@@ -58,7 +50,8 @@ impl Run {
         }
         roster.note_unique_writes(round);
         let capacity = autoscaling.advise(roster, round, self.may_write);
-        self.storage.note_mark((roster.marks(), autoscaling.listings().marks()) != before);
+        let has_new_mark = (roster.marks(), autoscaling.listings().marks()) != before;
+        self.note_mark(has_new_mark);
         capacity
     }
 

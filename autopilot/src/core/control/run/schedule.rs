@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use raft_types::Time;
 
-use super::Run;
+use super::parts::Schedule;
+use super::{Run, Trigger};
 use crate::core::control::wake::{Latest, Wake};
 use crate::core::input::inputs::Mode;
 use crate::core::reconcile::faulty_leader;
@@ -18,55 +19,6 @@ const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The shortest pause before an extra update.
 const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
-
-/// Why an update runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Trigger {
-    /// The update interval has passed.
-    Interval,
-    /// A step may have become possible, or the leader is faulty.
-    Repair,
-    /// A server that rejoined after its removal is awaiting promotion.
-    Return,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Schedule {
-    started: Time,
-    update_interval: Duration,
-    reconcile_interval: Duration,
-    next_reconcile: Time,
-    last_probe: Time,
-    /// `None` if the mode `fast_repair` is off.
-    wake: Option<Wake>,
-}
-
-impl Schedule {
-    pub(super) fn new(now: Time, update_interval: Duration, reconcile_interval: Duration) -> Self {
-        let next_reconcile = now + reconcile_interval;
-        Self {
-            started: now,
-            update_interval,
-            reconcile_interval,
-            next_reconcile,
-            last_probe: now,
-            wake: None,
-        }
-    }
-
-    pub(super) const fn reconcile_interval(&self) -> Duration {
-        self.reconcile_interval
-    }
-
-    pub(super) const fn next_reconcile(&self) -> Time {
-        self.next_reconcile
-    }
-
-    pub(super) const fn repairs_fast(&self) -> bool {
-        self.wake.is_some()
-    }
-}
 
 impl Run {
     /// Enables or disables fast repair (see [`Builder::fast_repair`](crate::Builder::fast_repair)), before the

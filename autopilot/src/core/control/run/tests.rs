@@ -1,7 +1,7 @@
 //! Tests of the timers and cool-downs of a run.
 
-use super::cool_downs::COOL_DOWNS_MAX;
 use super::*;
+use crate::core::control::cool_downs::COOL_DOWNS_MAX;
 use crate::model::{Actor, ClusterError, Config, KnownServer, Performed, Plan, Reason, Step};
 use crate::promoter::StablePromoter;
 use crate::testing::Situation;

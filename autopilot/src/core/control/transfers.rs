@@ -1,8 +1,7 @@
-//! The part of a run that counts optional leadership transfers, for their rate limit.
+//! Counts optional leadership transfers, for their rate limit.
 
 use raft_types::Time;
 
-use super::Run;
 use crate::core::safety::limits;
 use crate::model::{PlannedStep, Reason, Step};
 
@@ -32,16 +31,14 @@ impl Transfers {
             self.times.pop();
         }
     }
-}
 
-impl Run {
     /// Counts a step that is about to be taken towards the limit on transfers, if it is an optional one.
-    pub(crate) fn count_optional_transfer(&mut self, PlannedStep { step, reason }: &PlannedStep, now: Time) {
+    pub(super) fn count(&mut self, PlannedStep { step, reason }: &PlannedStep, now: Time) {
         if !matches!((step, reason), (Step::Transfer { .. }, Reason::Outlier { .. } | Reason::Policy { .. }))
         {
             return;
         }
-        let Transfers { times, is_under_way } = &mut self.transfers;
+        let Self { times, is_under_way } = self;
         times.retain(|at| now.since(*at) < limits::TRANSFERS_WINDOW);
         times.drain(..times.len().saturating_sub(limits::TRANSFERS_MAX));
         times.push(now);
