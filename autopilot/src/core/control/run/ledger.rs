@@ -12,9 +12,7 @@ use crate::core::control::transfers::Transfers;
 use crate::core::control::unique_writes::recovered_as;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::model::{
-    Config, Ledger, LedgerError, Overrides, Phase, RosterEntry, ServerState, Slot, State, Tombstone,
-};
+use crate::model::{Config, Ledger, LedgerError, Overrides, Phase, ServerState, State, Tombstone};
 
 impl Run {
     pub(super) fn note_recovery(&mut self, configuration: &Configuration) {
@@ -23,6 +21,10 @@ impl Run {
 
     pub(super) const fn note_mark(&mut self, has_changed: bool) {
         self.storage.has_unstored_mark |= has_changed;
+    }
+
+    pub(super) const fn note_return(&mut self, has_returned: bool) {
+        self.storage.has_unstored_return |= has_returned;
     }
 
     pub(crate) const fn note_promise(&mut self, has_changed: bool) {
@@ -60,19 +62,15 @@ impl Run {
         self.storage.stored_at = at;
         self.storage.has_unstored_promise = false;
         self.storage.has_unstored_mark = false;
+        self.storage.has_unstored_return = false;
     }
 
     /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent, returned or
     /// been marked since the ledger was stored.
     pub(crate) fn is_ledger_outdated(&self, state: &State) -> bool {
         let stored_at = self.storage.stored_at;
-        // The next leader would add a server's next absence to its last one, and find it missing too early.
-        let is_back = |it: &RosterEntry| it.phase == Phase::Serving && it.slot == Slot::Assigned;
-        let has_new_phase = self
-            .roster()
-            .0
-            .values()
-            .any(|it| (it.phase == Phase::Silent || is_back(it)) && it.since > stored_at);
+        let has_new_silence =
+            self.roster().0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
         // The next leader would count that voter as healthy until it has missed two checks.
         let has_new_failure = state
             .servers
@@ -80,7 +78,8 @@ impl Run {
             .any(|it| it.is_voter() && it.is_down() && it.health.stable_since > stored_at);
         self.may_write
             && (self.storage.has_unstored_mark
-                || has_new_phase
+                || self.storage.has_unstored_return
+                || has_new_silence
                 || has_new_failure
                 || self.has_new_standby(state, stored_at))
     }

@@ -51,6 +51,8 @@ pub(super) struct Storage {
     pub(super) has_unstored_promise: bool,
     /// The same for the marks of the roster and the listings.
     pub(super) has_unstored_mark: bool,
+    /// Whether an absent server has returned. The next leader would find it missing too early if it failed again.
+    pub(super) has_unstored_return: bool,
     /// The tombstone of a removal that is about to be submitted.
     pub(super) next_tombstone: Option<Tombstone>,
     pub(super) recovered_as: Option<u64>,

@@ -45,6 +45,8 @@ impl Run {
         let round = &Tracked { inputs, evidence, settings, state, plan, required, config };
         let (roster, autoscaling) = (&mut self.members.roster, &mut self.autoscaling);
         let before = (roster.marks(), autoscaling.listings().marks());
+        let is_absent = |id| roster.0.get(id).is_some_and(|it| it.absent_since.is_some());
+        let has_return = state.servers.values().any(|it| it.health.healthy && is_absent(&it.id));
         if view.is_settled() {
             roster.update(round);
         }
@@ -52,6 +54,7 @@ impl Run {
         let capacity = autoscaling.advise(roster, round, self.may_write);
         let has_new_mark = (roster.marks(), autoscaling.listings().marks()) != before;
         self.note_mark(has_new_mark);
+        self.note_return(has_return);
         capacity
     }
 

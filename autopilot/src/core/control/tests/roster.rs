@@ -494,6 +494,9 @@ fn ledger_is_outdated_by_what_the_next_leader_must_know_at_once() {
         assert_eq!([is_outdated(fleet.clone(), ago), is_outdated(fleet, ago + 1)], [false, true], "{ago}");
     }
     assert!(!is_outdated(three().boot("n4"), 7_000));
+    let mut returned = three().fail("n3");
+    returned.situation = three().situation;
+    assert!(is_outdated(returned, 0));
     assert!(!is_outdated(standby().inputs(|it| it.capabilities.demotion = false), 6));
     let situation = cluster(3, 0).report("n3", unique_writes(&["n3"]));
     assert!(is_outdated(Fleet { situation, ..three() }, 0));
