@@ -180,6 +180,11 @@ impl Healing {
             record.held_until = record.held_until.max(record.hold_expires_at);
         }
         (record.stopped_at, record.is_stopped, record.is_owed_vote) = (now, true, false);
+        // The leader may see the lack of a quorum before a promotion that is under way ends it.
+        let running = judge.configuration.voters().filter(|it| judge.running.contains_key(&it.id)).count();
+        if running < judge.configuration.quorum() {
+            self.suspended_until = self.suspended_until.max(now + UPDATE + RECOVERY + SUSPENSION);
+        }
         // Until the server is known to be down, a step may count on it and fail its probe.
         self.delay(now + DOWN_AFTER);
         // A drain or the server's own promotion may be under way, and no update runs while its probe waits for the server.

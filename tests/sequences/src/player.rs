@@ -356,17 +356,7 @@ impl<C: Cluster> Player<C> {
     /// Lets the cluster come to rest, and checks it. What the ledger must keep is checked after one more failover.
     pub(crate) fn finish(&mut self) -> Verdict {
         self.stay_busy(Duration::ZERO);
-        let ending =
-            (self.script.setup.dead_after() + ENDING) * if self.script.scaler.is_some() { 2 } else { 1 };
-        let deadline = self.script.busy_until + REST_MAX;
-        while self.now() < self.script.busy_until + ending {
-            if self.now() > deadline {
-                return Err(
-                    "the cluster does not come to rest: the scaler still waits for a machine".to_owned()
-                );
-            }
-            self.wait(seconds(2))?;
-        }
+        self.come_to_rest()?;
         if self.script.judge.is_overwhelmed {
             return Ok(());
         }
@@ -380,6 +370,21 @@ impl<C: Cluster> Player<C> {
             self.play(Event::Admit(NAMES[number(&id)]))?;
         }
         if self.cluster.write() { Ok(()) } else { Err("no write commits: a quorum runs".to_owned()) }
+    }
+
+    fn come_to_rest(&mut self) -> Verdict {
+        let ending =
+            (self.script.setup.dead_after() + ENDING) * if self.script.scaler.is_some() { 2 } else { 1 };
+        let deadline = self.script.busy_until + REST_MAX;
+        while self.now() < self.script.busy_until + ending {
+            if self.now() > deadline {
+                return Err(
+                    "the cluster does not come to rest: the scaler still waits for a machine".to_owned()
+                );
+            }
+            self.wait(seconds(2))?;
+        }
+        Ok(())
     }
 
     fn wait(&mut self, time: Duration) -> Verdict {
@@ -475,6 +480,9 @@ impl<C: Cluster> Player<C> {
         let is_flaky = self.script.flaky_since.remove(&id).is_some();
         if self.script.judge.running.contains_key(&id) {
             self.trace(|| format!("{id} stops"));
+            if let Some(scaler) = &mut self.script.scaler {
+                scaler.observe(&self.script.judge);
+            }
             self.script.judge.stopped(&id, self.cluster.report().tolerance);
             self.script.healing.stopped(&id, self.cluster.now(), &self.script.judge);
             self.cluster.stop(&id);

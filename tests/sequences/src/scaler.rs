@@ -65,6 +65,8 @@ pub(crate) struct Scaler {
     had_surplus: bool,
     /// The voters at the last check.
     voters: BTreeSet<ServerId>,
+    /// The voters whose stop was already approved when a listed server last got a vote.
+    held_earlier: BTreeSet<ServerId>,
     /// The servers whose machines were listed, and when the provider stops each that it has not stopped yet.
     pub(crate) terminated: BTreeSet<ServerId>,
     pub(crate) terminating: BTreeMap<ServerId, Duration>,
@@ -96,6 +98,7 @@ impl Scaler {
             had_outage: false,
             had_surplus: false,
             voters: BTreeSet::new(),
+            held_earlier: BTreeSet::new(),
             terminated: BTreeSet::new(),
             terminating: BTreeMap::new(),
             predecessors: BTreeMap::new(),
@@ -183,15 +186,22 @@ impl Scaler {
         if self.config.wanted_servers.is_none() || listed.is_empty() {
             return Ok(());
         }
+        if listed.iter().any(|id| !before.contains(*id)) {
+            self.held_earlier.clone_from(&voters);
+        }
+        self.held_earlier.retain(|id| judge.is_held(id));
+        let stays = |id: &&&ServerId| !judge.is_held(id) || self.held_earlier.contains(**id);
         let quorum = judge.configuration.quorum();
         let has_no_failure = others.iter().all(|id| judge.running.contains_key(id));
         let is_at_rest = has_no_failure && quiet_for >= REACTION;
         let has_raised_quorum =
             quorum > before.len() / 2 + 1 && voters.difference(&before).all(|id| listed.contains(&id));
-        let is_spare = voters.len().is_multiple_of(2) && voters.len() > setup.min_quorum.max(3);
+        let is_spare = voters.len().is_multiple_of(2)
+            && voters.len() > setup.min_quorum.max(3)
+            && !setup.only_when_replaced;
         let broken = if listed.len() >= quorum {
             "the only copies of a write"
-        } else if has_no_failure && others.iter().filter(|id| !judge.is_held(id)).count() < quorum {
+        } else if has_no_failure && others.iter().filter(stays).count() < quorum {
             "the quorum"
         } else if has_raised_quorum || (is_at_rest && is_spare) {
             "tolerance"
@@ -233,8 +243,8 @@ impl Scaler {
         Err(format!("{broken}: {id}"))
     }
 
-    /// Checks that a cluster at rest has its stated size. It cannot give back a voter, a barred server, one with another's
-    /// name, or one that an operator may have plans for, and must then have a finding.
+    /// Checks that a cluster at rest has its stated size. It cannot give back a voter, a barred server, a last copy, one with
+    /// another's name, or one that an operator may have plans for, and must then have a finding.
     pub(crate) fn check_size(&self, setup: Setup, judge: &Judge, report: &Report) -> Verdict {
         let Some(wanted) = self.config.wanted_servers.map(|it| it.max(judge.target).max(setup.min_quorum))
         else {
@@ -242,11 +252,14 @@ impl Scaler {
         };
         let members = judge.configuration.servers().iter();
         let size = members.filter(|it| judge.running.contains_key(&it.id)).count();
-        let may_be_last_copy = self.predecessors.values().any(|it| self.last_copies.contains(it));
+        let may_be_last_copy =
+            self.predecessors.values().chain(judge.running.keys()).any(|it| self.last_copies.contains(it));
         // Of several late machines, the cluster cannot tell whether each is one that it has asked for.
         let may_be_unasked =
             self.is_bypassed || (self.started > 1 && (self.boot == Boot::Slow || self.had_outage));
-        let shares_name = self.predecessors.values().any(|it| judge.running.contains_key(it));
+        let machines = BTreeSet::from_iter(judge.running.keys().map(|it| self.first_on_machine(it)));
+        let shares_name = machines.len() < judge.running.len()
+            || self.predecessors.values().any(|it| judge.running.contains_key(it));
         let may_keep = may_be_unasked
             || may_be_last_copy
             || shares_name

@@ -201,3 +201,14 @@ fn failed_voter_stays_within_the_floor_while_its_replacement_is_suspect() {
     ];
     play::<Model>(FiveAndStandby, &events);
 }
+
+#[test]
+fn listed_stand_in_does_not_bypass_only_when_replaced() {
+    let events = [
+        (AtOnce, Scale(Stated, Slow)),
+        (AtOnce, LongReboot("n5")),
+        (Expired, LongReboot("n2")),
+        (AtOnce, StandIn("n3")),
+    ];
+    play::<Model>(Setup { only_when_replaced: true, ..MinQuorum.into() }, &events);
+}

@@ -126,8 +126,11 @@ impl LastResort<'_> {
             }
         }
         // The others tolerate as many failures without it.
-        let is_spare =
-            voters > VOTERS_KEPT && voters.is_multiple_of(2) && safety.check_demotion(voter).is_ok();
+        let is_spare = voters > VOTERS_KEPT
+            && voters.is_multiple_of(2)
+            && safety.check_demotion(voter).is_ok()
+            // It may stand for a failed voter that must not go without a replacement.
+            && (!input.config.removal.only_when_replaced || input.state.stable_size.is_some_and(|it| it < voters));
         is_spare.then(|| Candidate::allowed(Step::Demote { id: voter.id.clone() }, reason))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! | rule | why |
 //! |---|---|
-//! | it gets only a vote that raises no quorum, and none of a healthy voter | its loss then leaves the cluster as it would have been |
+//! | it gets only a vote that raises no quorum, and none of a healthy voter | its loss then leaves the voters as they were before |
 //! | listed voters never form a quorum | they could take the only copies of a write along |
 //! | a healthy voter stops or gives up its vote only if a quorum works without them | |
 //! | it is not made leader | |

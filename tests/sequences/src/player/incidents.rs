@@ -25,7 +25,9 @@ impl<C: Cluster> Player<C> {
         let (mut incidents, mut requests) = (vec![Nothing], Vec::new());
         for server in self.script.addresses.keys().map(|id| NAMES[number(id)]) {
             // Nobody knows of a machine before it has booted.
-            if self.script.scaler.as_ref().is_some_and(|it| it.booting.get(server) > Some(&self.now())) {
+            if self.script.scaler.as_ref().is_some_and(|it| it.booting.contains_key(server))
+                && !self.script.judge.running.contains_key(&ServerId::from(server))
+            {
                 continue;
             }
             incidents.extend([Crash(server), ShortReboot(server), LongReboot(server), Absence(server)]);

@@ -111,12 +111,16 @@ impl<C: Cluster> Player<C> {
         }
         // Without a stated size, a listing bars nothing.
         if scaler.config.wanted_servers.is_some() {
+            let known = self.script.judge.listed.len();
             self.script.judge.listed.extend(scaler.terminated.iter().cloned());
             // A new server with the name of a listed one may be on the same machine.
             for (later, first) in &scaler.predecessors {
                 if scaler.boot == Boot::SameName && scaler.terminated.contains(first) {
                     self.script.judge.listed.insert(later.clone());
                 }
+            }
+            if self.script.judge.listed.len() > known {
+                self.script.healing.delay(self.now());
             }
         }
         self.finish_terminations(&mut scaler)?;
@@ -133,6 +137,7 @@ impl<C: Cluster> Player<C> {
             && judge.running.keys().any(|id| judge.listed.contains(id) || healing.may_flap(id))
         {
             self.wait(Capacity::LISTING_LASTS)?;
+            self.come_to_rest()?;
         }
         self.size_verdict()
     }
