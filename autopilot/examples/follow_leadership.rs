@@ -26,7 +26,7 @@ async fn main() -> ExitCode {
 async fn run() -> Result<()> {
     let arguments = Vec::from_iter(env::args().skip(1));
     let [id, address, directory, members @ ..] = &arguments[..] else {
-        return Err("the arguments are ID ADDRESS DIRECTORY, and the addresses of other servers".into());
+        return Err("the arguments are ID ADDRESS DIRECTORY, and ID=ADDRESS for each founder".into());
     };
     let counter = Counter::default();
     let mut directory = DataDirectory::open(directory)?;
@@ -39,7 +39,12 @@ async fn run() -> Result<()> {
     println!("{id} listens at {address}");
 
     let join = async {
-        match server.join(members.iter().map(String::as_str), &[]).await {
+        let joined = match members.iter().map(|it| it.split_once('=')).collect::<Option<Vec<_>>>() {
+            Some(founders) if !founders.is_empty() => server.form_or_join(founders, &[]).await,
+            // With addresses alone, it waits for a cluster, which the command `init` creates.
+            _ => server.join(members.iter().map(String::as_str), &[]).await,
+        };
+        match joined {
             Ok(()) => println!("{id} is a member"),
             Err(error) => println!("{id} has not joined: {error}"),
         }
@@ -54,13 +59,15 @@ async fn run() -> Result<()> {
 /// Uses mutual TLS if the variable `CERTIFICATES` names a directory.
 async fn transport(id: &str, address: &str) -> Result<TcpTransport> {
     let tcp = TcpLayer::bind(address).await?;
+    // Other servers dial the address as it was given, so a name may move to another IP address.
+    let options = TcpOptions { advertise: Some(address.into()), ..TcpOptions::default() };
     let Some(directory) = env::var_os("CERTIFICATES") else {
-        return Ok(TcpTransport::over(tcp, TcpOptions::default())?);
+        return Ok(TcpTransport::over(tcp, options)?);
     };
     let file = |name: &str| std::path::Path::new(&directory).join(name);
     let tls =
         MutualTls::from_pem_files(file(&format!("{id}.pem")), file(&format!("{id}.key")), file("ca.pem"))?;
-    Ok(TcpTransport::over(TlsLayer::new(tcp, tls.server, tls.client), TcpOptions::default())?)
+    Ok(TcpTransport::over(TlsLayer::new(tcp, tls.server, tls.client), options)?)
 }
 
 // The rest is the application: its commands, and its state machine.

@@ -124,7 +124,7 @@ pub struct Config {
     /// state machine that is slower on the leader needs a higher limit or `None`, or leadership moves each
     /// time. For a new leader that has not applied its first entry, `disk_stall_limit` applies if it is shorter.
     ///
-    /// On every server, commands queued behind one that exceeds this limit fail with an unknown outcome.
+    /// On every server, a command that exceeds this limit and those behind it fail with an unknown outcome.
     /// Otherwise a state machine that waits for its own server would deadlock.
     pub apply_stall_limit: Option<Duration>,
 }

@@ -84,9 +84,10 @@ pub enum ProposeError {
     },
     /// While the command was pending, leadership was lost, the server stopped, or the state machine stalled
     /// for [`Config::apply_stall_limit`](crate::Config::apply_stall_limit); or the response to a forwarded command did not
-    /// arrive. It **may** still be applied: read before retrying.
+    /// arrive. It **may** still be applied: read before retrying. For a forwarded command, a warning in the log names the
+    /// cause.
     #[error(
-        "leadership was lost, or the state machine or the leader stalled while the command waited; it may be applied yet"
+        "no response arrived, because leadership or a connection was lost, or a server stopped or stalled; the command may be applied yet"
     )]
     OutcomeUnknown,
     /// A restore replaced the state while the command was pending. Its effect is lost with the old state,
@@ -128,7 +129,7 @@ impl ProposeError {
     }
 }
 
-/// Why a [call to the leader](crate::Raft::call_leader) failed.
+/// Why a call [to the leader](crate::Raft::call_leader) or [to one server](crate::Raft::call_server) failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CallError {

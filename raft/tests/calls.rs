@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft::sessions::{Session, SessionStateMachine};
+use raft::sessions::{Session, SessionError, SessionStateMachine};
 use raft::transport::wire::{
     FrameBuffer, Limits, RequestFrame, RequestPreVoteResponse, ResponseBody, ResponseFrame,
 };
@@ -108,15 +108,36 @@ async fn outcomes_are_true_under_message_loss_and_partitions() {
     assert!(seen.iter().all(|count| *count > 0), "every outcome should occur: {seen:?}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn lost_response_is_repeated_only_in_a_session() {
+async fn with_sessions() -> Cluster {
     let mut cluster = Cluster::in_memory(no_elections());
     for id in IDS {
         let machine = CommandRecorder::default();
         let wrap = |builder: raft::RaftBuilder| builder.wrap_state_machine(SessionStateMachine::new);
         cluster.add_with(id, Stores::default(), machine, wrap).await;
     }
-    let cluster = cluster.with_voters(&[]).await;
+    cluster.with_voters(&[]).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_session_request_does_not_deny_an_earlier_attempt() {
+    let cluster = with_sessions().await;
+    let follower = &cluster["b"].raft;
+    let mut session = Session::open_on_leader(follower).await.unwrap();
+    cluster.network.cut(address("a"), address("b"));
+    let request = session.request("once");
+    // The caller gives up, and the next attempts do not reach the leader.
+    tokio::time::timeout(Duration::from_millis(10), request.send_to_leader(follower)).await.unwrap_err();
+    cluster.network.cut(address("b"), address("a"));
+    assert_eq!(request.send_to_leader(follower).await, Err(ProposeError::OutcomeUnknown.into()));
+    assert_eq!(cluster["a"].commands(), ["once"]);
+
+    let error = session.request("never").send_to_leader(follower).await.unwrap_err();
+    assert!(matches!(error, SessionError::Propose(ProposeError::NotForwarded(_))), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_response_is_repeated_only_in_a_session() {
+    let cluster = with_sessions().await;
     let follower = &cluster["b"].raft;
     let mut session = Session::open_on_leader(follower).await.unwrap();
     cluster.network.cut(address("a"), address("b"));

@@ -9,7 +9,7 @@ use raft_types::{Clock, Term};
 use tokio::sync::{Mutex, broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::calls::external::{CallSlots, ExternalCalls};
+use super::calls::external::{CallSlots, Collected, ExternalCalls};
 use super::calls::faults::Faults;
 use super::calls::intervals::Intervals;
 use super::handle::autopilot::{Autopilot, Shared};
@@ -33,6 +33,8 @@ pub struct Builder {
     cluster: Arc<dyn Cluster>,
     application: Arc<dyn ApplicationIntegration>,
     promoter: Arc<dyn Promoter>,
+    /// The reports that a `ManagedRaft` collects.
+    pub(crate) collected: Option<Collected>,
     intervals: Intervals,
     reconciliation: bool,
     is_reconcile_set_alone: bool,
@@ -77,6 +79,7 @@ impl Builder {
             cluster: cluster.weak().unwrap_or(cluster),
             application,
             promoter: Arc::new(StablePromoter),
+            collected: None,
             intervals: Intervals::default(),
             reconciliation: true,
             is_reconcile_set_alone: false,
@@ -228,6 +231,7 @@ impl Builder {
             cluster: self.cluster.clone(),
             application: self.application.clone(),
             promoter: self.promoter.clone(),
+            collected: self.collected.clone(),
             intervals: self.intervals.within_bounds(),
             fast_repair: self
                 .fast_repair
@@ -241,6 +245,7 @@ impl Builder {
             by: Actor::REQUESTER,
             is_forced: false,
             refuses_unknown_ids: false,
+            incarnation: None,
         };
         *last_run = Some(autopilot.clone());
         launch(Task::new(Context::new(external, shared, published), request_rx)).await;

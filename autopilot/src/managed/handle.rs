@@ -1,23 +1,21 @@
 //! The handle, which sends its requests to the leader.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use raft::{
-    Applied, BootstrapError, CallError, CallOptions, ProposeError, Raft, RaftBuilder, ReadError, Service,
-    StartError,
+    Applied, BootstrapError, CallError, ProposeError, Raft, RaftBuilder, ReadError, Service, StartError,
 };
 use raft_types::{Configuration, Server, ServerAddress, ServerId};
-use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, timeout};
 
 use super::error::ManagedError;
-use super::protocol::{ClusterHealth, Departed, Failure, Request, SERVICE};
-use super::service::serve;
+use super::joining::Joining;
+use super::protocol::{ClusterHealth, DIRECT_SERVICE, Departed, Request, SERVICE, Tags};
+use super::requests::{Retries, ToLeader};
+use super::{direct, founding, reports, service};
 use crate::driver::{Autopilot, Builder, Supervisor, supervise};
 use crate::model::{AddServerOutcome, LeaveResponse, PruneReport};
 use crate::promoter::Promoter;
@@ -25,11 +23,8 @@ use crate::raft_application::{RaftApplication, ReplicatedLedger};
 
 /// After how much silence a member counts as failed.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
-/// For how long a request is repeated that may soon succeed. It covers a failover and [`DEAD_AFTER`].
-const RETRY_TIME: Duration = Duration::from_secs(10);
-/// The pause between attempts doubles from the first value to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// How long a server that stops waits for its own pending calls.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A health check must end soon, but outlast an ordinary election.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -74,24 +69,34 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A program that calls [`supervise`] can change to a `ManagedRaft` in a rolling upgrade, if the wrappers of its state
 /// machine keep their order. While the leader runs the old program, members restart and [`join`](Self::join) as usual,
 /// but `propose`, `health`, `stop` and every other call that needs the leader fail with [`CallError::Unsupported`]. So
-/// keep both ends of your own forwarding until the last server is upgraded. The stored data is the same, so you can
-/// also roll back.
+/// keep both ends of your own forwarding until the last server is upgraded.
+///
+/// A `ManagedRaft` stores a ledger, which a program without one would take for commands. Such a program needs two
+/// rollouts:
+///
+/// 1. Wrap its state machine in a [`LedgerStateMachine`](crate::ledger::LedgerStateMachine).
+/// 2. Change to `ManagedRaft`. From then on it can roll back to the build of step 1, and no further.
 #[derive(Clone, Debug)]
 pub struct ManagedRaft {
     raft: Raft,
     supervisor: Supervisor,
-    ledger: ReplicatedLedger,
-    /// The addresses of the last call of `join`.
-    addresses: Arc<Mutex<Vec<ServerAddress>>>,
-    /// A join would undo a leave. So `leave` cancels this token, and holds the lock to keep the joins from continuing.
-    interrupt_joins: Arc<tokio::sync::Mutex<CancellationToken>>,
+    joining: Arc<Joining>,
+    departure: Arc<Departure>,
+}
+
+/// What the leader has approved, for calls of `stop` and `leave` that run at the same time.
+#[derive(Debug, Default)]
+struct Departure {
+    approved: OnceLock<()>,
+    left: OnceLock<Departed>,
 }
 
 impl ManagedRaft {
     /// Starts a Raft server from its parts, and runs autopilot whenever it leads. The state machine is wrapped in a
     /// [`LedgerStateMachine`](crate::ledger::LedgerStateMachine), and a member counts as failed after 5 s of silence.
     ///
-    /// A server with data resumes. An empty one waits for [`bootstrap`](Self::bootstrap) or [`join`](Self::join).
+    /// A server with data resumes. An empty one waits for [`form_or_join`](Self::form_or_join), [`join`](Self::join) or
+    /// [`bootstrap`](Self::bootstrap).
     ///
     /// # Errors
     /// See [`StartError`].
@@ -123,11 +128,48 @@ impl ManagedRaft {
         autopilot: impl FnOnce(&Raft) -> Builder,
     ) -> Result<Self, StartError> {
         ledger.require_proof_of_support();
-        let (service, calls) = Service::new(SERVICE);
-        let raft = parts.service(service.open_to_new_servers()).start().await?;
-        let supervisor = supervise(raft.leadership(), autopilot(&raft));
-        tokio::spawn(serve(calls, raft.downgrade(), supervisor.clone(), ledger.clone()));
-        Ok(Self { raft, supervisor, ledger, addresses: Arc::default(), interrupt_joins: Arc::default() })
+        let (on_leader, requests) = Service::new(SERVICE);
+        let (on_server, questions) = Service::new(DIRECT_SERVICE);
+        let parts =
+            parts.service(on_leader.open_to_new_servers()).service(on_server.direct().open_to_new_servers());
+        let raft = parts.start().await?;
+        let (collector, collected) = tokio::sync::watch::channel(BTreeMap::new());
+        let mut autopilot = autopilot(&raft);
+        autopilot.collected = Some(collected);
+        let supervisor = supervise(raft.leadership(), autopilot);
+        let joining = Arc::new(Joining::new(ledger.clone()));
+        tokio::spawn(service::serve(requests, raft.downgrade(), supervisor.clone(), ledger));
+        tokio::spawn(direct::serve(questions, raft.downgrade(), joining.clone()));
+        tokio::spawn(reports::collect(raft.downgrade(), raft.leadership(), collector));
+        tokio::spawn(joining.clone().finish(raft.downgrade(), raft.status_changes()));
+        Ok(Self { raft, supervisor, joining, departure: Arc::default() })
+    }
+
+    /// Like [`join`](Self::join), but the servers in this list, the *founders*, create their cluster if there is none. Call
+    /// it at every start, with the same ids and addresses on every server. One that is not in the list only joins.
+    ///
+    /// A cluster is created only if every founder responds with its id, advertises its listed address, was given the same
+    /// list, and has no data of a cluster. All founders then vote. Until then the call waits, and the log and the error of
+    /// [`health`](Self::health) say for whom. A name that stands for several servers can only be given to `join`.
+    ///
+    /// If all founders lose their disks at once, they create a new cluster, even if other members of the old one still
+    /// run. So keep the founders running, or change to `join` before they leave.
+    ///
+    /// # Errors
+    /// [`ManagedError::Refused`] if the list is empty, or repeats an id or an address. Otherwise as for `join`.
+    pub async fn form_or_join(
+        &self,
+        founders: impl IntoIterator<Item = (impl Into<ServerId>, impl Into<ServerAddress>)>,
+        tags: &[(&str, &str)],
+    ) -> Result<(), ManagedError> {
+        let founders = founding::validate(
+            founders.into_iter().map(|(id, address)| Server::voter(id, address)).collect(),
+        )?;
+        tokio::select! {
+            biased;
+            result = self.joining.join(&self.raft, founders.values().cloned().collect(), owned(tags)) => result,
+            never = founding::run(&self.raft, &self.joining, &founders) => match never {},
+        }
     }
 
     /// Creates a cluster with this server as its only member. Do that once, on an operator's request. A program that did it
@@ -141,61 +183,33 @@ impl ManagedRaft {
     }
 
     /// Makes this server a member, at its advertised address and with these tags for the promoter. Returns once that is
-    /// committed. A new member is a non-voter until autopilot promotes it.
+    /// committed, and [`propose`](Self::propose) then works while the state is still arriving. A new member is a non-voter
+    /// until autopilot promotes it.
     ///
-    /// Call it at every start, with the addresses of any members; this server's own may be among them. A server with data
-    /// also asks the members that it knows, and stays in their cluster. The call never creates a cluster. It waits for one
-    /// without a time limit, and meanwhile the error of [`health`](Self::health) says why.
+    /// Call it at every start, with the addresses of any members; this server's own may be among them, and a name may stand
+    /// for several. A server with data also asks the members that it knows, and stays in their cluster. The call never
+    /// creates a cluster. It waits for one without a time limit, and meanwhile the error of [`health`](Self::health) says why.
     ///
-    /// The tags replace those that the server had. A server may restart at a new address, as long as a quorum stays
-    /// where it was. If more have moved and no leader is elected, move them back, and then move one at a time.
+    /// After a successful call, the leader may still be unable to reach this server, and remove it. The handle therefore
+    /// keeps asking until the server has received a configuration that lists it, and its errors name the cause.
+    ///
+    /// The tags replace those that the server had, once. If that is impossible now, as after a refusal or under a leader
+    /// without a `ManagedRaft`, the handle stores them when the server is a member and the leader can.
+    ///
+    /// A server may restart at a new address, as long as a quorum stays where it was. If more have moved and no leader is
+    /// elected, move them back, and then move one at a time. Servers that advertise DNS names can all move at once.
     ///
     /// # Errors
     /// [`ManagedError::Refused`] with the code `kept-out` if this server has left, until [`add_server`](Self::add_server)
     /// is called on a member. [`ManagedError::Waiting`] if a running member has its id or address.
-    /// [`ManagedError::NoLeader`] if every server rejects this one, or if the leader takes no calls and would have to
-    /// change something.
+    /// [`ManagedError::NoLeader`] if every server rejects this one, or if the leader takes no calls and this server
+    /// is no member.
     pub async fn join(
         &self,
         addresses: impl IntoIterator<Item = impl Into<ServerAddress>>,
         tags: &[(&str, &str)],
     ) -> Result<(), ManagedError> {
-        *self.addresses.lock() = addresses.into_iter().map(Into::into).collect();
-        let tags = BTreeMap::from_iter(tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())));
-        loop {
-            let interrupt = self.interrupt_joins.lock().await.clone();
-            tokio::select! {
-                biased;
-                () = interrupt.cancelled() => {}
-                result = self.join_with(tags.clone()) => return result,
-            }
-        }
-    }
-
-    async fn join_with(&self, tags: BTreeMap<String, String>) -> Result<(), ManagedError> {
-        let request = Request::Join { tags: tags.clone() };
-        while let Err(error) = self.request_repeatedly::<()>(&request).await {
-            match &error {
-                ManagedError::NoLeader(CallError::Unavailable { .. })
-                | ManagedError::OutcomeUnknown { .. } => {}
-                // A member must be able to restart during a rolling upgrade.
-                ManagedError::NoLeader(CallError::Unsupported { .. }) if self.is_member() => {
-                    match self.raft.linearizable_read().await {
-                        Ok(_) | Err(ReadError::NotSpoken { .. }) => {
-                            let has_tags = *self.ledger.tags(self.raft.id()).unwrap_or_default() == tags;
-                            if self.is_member() && has_tags {
-                                break;
-                            }
-                            return Err(error);
-                        }
-                        Err(_) => sleep(PAUSE_MAX).await,
-                    }
-                }
-                _ => return Err(error),
-            }
-            tracing::info!(%error, "still waiting to join a cluster");
-        }
-        Ok(())
+        self.joining.join(&self.raft, addresses.into_iter().map(Into::into).collect(), owned(tags)).await
     }
 
     /// Adds another server on an operator's request, as [`Autopilot::add_server`] does. Unlike [`join`](Self::join), it lets
@@ -208,17 +222,23 @@ impl ManagedRaft {
         id: impl Into<ServerId>,
         address: impl Into<ServerAddress>,
     ) -> Result<AddServerOutcome, ManagedError> {
-        self.request_repeatedly(&Request::AddServer { id: id.into(), address: address.into() }).await
+        self.to_leader().repeat(&Request::AddServer { id: id.into(), address: address.into() }).await
     }
 
-    /// Replicates a command and returns the state machine's response, as [`Raft::propose_to_leader`] does.
+    /// Replicates a command and returns the state machine's response, as [`Raft::propose_to_leader`] does. A follower's own
+    /// state may still lack the command, so call [`linearizable_read`](Self::linearizable_read) before you read it.
     ///
     /// # Errors
     /// See [`ProposeError`]. A retry may apply the command twice if [`ProposeError::may_be_applied`];
     /// [`raft::sessions`] prevent that: wrap the state machine in a `SessionStateMachine`, and use
     /// `Session::open_on_leader` and `SessionRequest::send_to_leader`.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, ProposeError> {
-        self.raft.propose_to_leader(command).await
+        match self.raft.propose_to_leader(command).await {
+            Err(ProposeError::NotForwarded(error)) => {
+                Err(ProposeError::NotForwarded(self.joining.explain(error)))
+            }
+            result => result,
+        }
     }
 
     /// Waits until the local state machine has every command that was acknowledged before the call. Unlike
@@ -240,11 +260,16 @@ impl ManagedRaft {
 
     /// Returns the leader's state and findings, once a quorum has confirmed that leader.
     ///
+    /// Besides what Raft shows, a member is unhealthy if it has been stuck for
+    /// [`apply_stall_limit`](raft::Config::apply_stall_limit) in commands that another has applied. So is a leader that most
+    /// followers cannot call. A command in which every server hangs cannot be told from a long one, and is not reported.
+    ///
     /// # Errors
     /// Health is unknown, because no leader has responded within a few seconds. See [`ManagedError`].
     pub async fn health(&self) -> Result<ClusterHealth, ManagedError> {
         let asked_at = Instant::now();
-        let mut health: ClusterHealth = self.request(&Request::Health, Some(HEALTH_TIMEOUT)).await??;
+        let response = self.to_leader().send(&Request::Health, Some(HEALTH_TIMEOUT)).await;
+        let mut health: ClusterHealth = response.map_err(|error| self.joining.explain(error))??;
         health.age += asked_at.elapsed();
         Ok(health)
     }
@@ -254,12 +279,14 @@ impl ManagedRaft {
     /// # Errors
     /// See [`ManagedError`]. After an unknown outcome, the next report lacks the servers that were removed already.
     pub async fn remove_dead_servers(&self) -> Result<PruneReport, ManagedError> {
-        Ok(self.request(&Request::RemoveDeadServers, None).await??)
+        Ok(self.to_leader().send(&Request::RemoveDeadServers, None).await??)
     }
 
     /// Stops this server for a restart, and returns when the process may exit. A leader first transfers leadership, and the
     /// leader must [approve](Autopilot::safe_to_stop) the stop. The only voter needs no approval if no other member could
     /// take its place, and neither does a server that has failed or has no data.
+    ///
+    /// After the approval, new calls fail as stopped, and pending ones get 5 s to finish.
     ///
     /// To stop anyway, as for the shutdown of a whole cluster, call [`Raft::shutdown`].
     ///
@@ -267,8 +294,10 @@ impl ManagedRaft {
     /// [`ManagedError::Waiting`] says what has prevented the stop for 10 s. After any error the server keeps running.
     pub async fn stop(&self) -> Result<(), ManagedError> {
         if !self.raft.configuration().configuration.is_empty() {
-            match self.request_repeatedly(&Request::Stop).await {
+            let start_index = Some(self.raft.current_metrics().start_index);
+            match self.to_leader().repeat(&Request::Stop { start_index }).await {
                 Ok(()) | Err(ManagedError::NoLeader(CallError::Stopped)) => {}
+                Err(_) if self.departure.approved.get().is_some() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -276,16 +305,19 @@ impl ManagedRaft {
         Ok(())
     }
 
-    /// Removes this server from its cluster as [`Autopilot::leave`] does, stops it, and returns when the process may exit.
+    /// Removes this server from its cluster as [`Autopilot::leave`] does, stops it as `stop` does, and returns when the process may exit.
     /// The result is [`LeaveResponse::Left`], or [`LeaveResponse::Last`] if it stays the only member.
     ///
     /// # Errors
     /// [`ManagedError::Waiting`] says why the cluster needs this server. Only a leader knows whether a server without data is a
     /// member, so that needs one too. After any error the server keeps running, and a waiting [`join`](Self::join) continues.
     pub async fn leave(&self) -> Result<LeaveResponse, ManagedError> {
-        let mut interrupt = self.interrupt_joins.lock().await;
-        std::mem::take(&mut *interrupt).cancel();
-        let departed = self.request_repeatedly(&Request::Leave).await?;
+        let _suspended = self.joining.suspend().await;
+        let departed = match self.departure.left.get() {
+            Some(departed) => *departed,
+            None => self.to_leader().repeat(&Request::Leave).await?,
+        };
+        self.departure.left.get_or_init(|| departed);
         self.shutdown().await;
         Ok(match departed {
             Departed::Left => LeaveResponse::Left,
@@ -313,92 +345,23 @@ impl ManagedRaft {
         &self.supervisor
     }
 
-    fn is_member(&self) -> bool {
-        let members = self.raft.configuration().configuration;
-        members.server(self.raft.id()).is_some_and(|it| it.address == *self.raft.address())
+    fn to_leader(&self) -> ToLeader<'_> {
+        self.joining.to_leader(&self.raft)
     }
 
     async fn shutdown(&self) {
-        self.supervisor.stop().await;
-        self.raft.shutdown().await;
-    }
-
-    /// Repeats a request while its outcome is unknown or the leader expects it to succeed soon.
-    async fn request_repeatedly<T: DeserializeOwned>(&self, request: &Request) -> Result<T, ManagedError> {
-        let mut retries = Retries::new();
-        // The failure of an earlier attempt that may have changed something.
-        let mut earlier = None;
-        loop {
-            let failure = match self.request(request, None).await {
-                Ok(Ok(value)) => return Ok(value),
-                Ok(Err(failure)) => failure,
-                Err(CallError::OutcomeUnknown { cause }) => Failure::Unknown { cause },
-                Err(error) => return Err(after_earlier(earlier, error)),
-            };
-            if !retries.has_time()
-                || !matches!(failure, Failure::Unknown { .. } | Failure::Waiting { soon: true, .. })
-            {
-                return Err(failure.into());
-            }
-            if !matches!(earlier, Some(Failure::Unknown { .. })) {
-                earlier = Some(failure);
-            }
-            retries.pause().await;
-        }
-    }
-
-    async fn request<T: DeserializeOwned>(
-        &self,
-        request: &Request,
-        timeout: Option<Duration>,
-    ) -> Result<Result<T, Failure>, CallError> {
-        let mut options = CallOptions::default();
-        options.addresses = self.addresses.lock().clone();
-        options.timeout = timeout;
-        let request = serde_json::to_vec(request).expect("strings always serialize to JSON");
-        let response = self.raft.call_leader_with(SERVICE, request, &options).await?;
-        serde_json::from_slice(&response).map_err(|error| CallError::OutcomeUnknown {
-            cause: format!(
-                "the leader may run a later release, because its response cannot be read: {error}"
-            ),
-        })
+        self.departure.approved.get_or_init(|| ());
+        let (raft, supervisor) = (self.raft.clone(), self.supervisor.clone());
+        // In a task, because a caller that gave up would leave a server that runs but refuses its calls.
+        let shutdown = tokio::spawn(async move {
+            let _ = timeout(DRAIN_TIMEOUT, raft.drain()).await;
+            supervisor.stop().await;
+            raft.shutdown().await;
+        });
+        let _ = shutdown.await;
     }
 }
 
-/// Keeps the last attempt's claim that nothing was changed from standing for the earlier ones.
-fn after_earlier(earlier: Option<Failure>, error: CallError) -> ManagedError {
-    let last = match &error {
-        CallError::Unavailable { cause } => cause.clone(),
-        CallError::Unsupported { reason } | CallError::Rejected { reason } => reason.clone(),
-        _ => error.to_string(),
-    };
-    match earlier {
-        Some(Failure::Unknown { cause }) => {
-            ManagedError::OutcomeUnknown { cause: format!("{cause}; then {last}") }
-        }
-        Some(Failure::Waiting { code, message, .. }) if error != CallError::Stopped => {
-            ManagedError::Waiting { code, message: format!("{message}; then {last}") }
-        }
-        _ => error.into(),
-    }
-}
-
-struct Retries {
-    deadline: Instant,
-    pause: Duration,
-}
-
-impl Retries {
-    fn new() -> Self {
-        Self { deadline: Instant::now() + RETRY_TIME, pause: PAUSE_MIN }
-    }
-
-    fn has_time(&self) -> bool {
-        Instant::now() < self.deadline
-    }
-
-    async fn pause(&mut self) {
-        sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
-    }
+fn owned(tags: &[(&str, &str)]) -> Tags {
+    tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()
 }

@@ -1,12 +1,20 @@
 //! A Raft server with autopilot, behind one handle that works on every server.
+//!
+//! `handle` has the public methods, and `requests` sends them to the leader, where `service` passes them to autopilot.
+//! `joining`, `founding` and `reports` continue in the background. `direct` responds to the last two on every server.
 #![allow(
     clippy::disallowed_methods,
-    reason = "a driver: it starts a task, and reads the clock to bound retries"
+    reason = "a driver: it starts tasks, and reads the clock to bound retries"
 )]
 
+mod direct;
 mod error;
+mod founding;
 mod handle;
+mod joining;
 mod protocol;
+mod reports;
+mod requests;
 mod service;
 
 pub use self::error::ManagedError;

@@ -1,28 +1,90 @@
-//! What a `ManagedRaft` and its leader exchange, as JSON. Servers of different releases must read it.
+//! What the servers of a `ManagedRaft` exchange, as JSON. Servers of different releases must read it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_types::{ServerAddress, ServerId};
+use raft_types::{LogIndex, ServerAddress, ServerId};
 use serde::{Deserialize, Serialize};
 
 use super::error::ManagedError;
 use crate::model::{Finding, State};
 
-/// The name of the [`raft::Service`].
+/// The name of the [`raft::Service`] on the leader, which takes a [`Request`].
 pub(super) const SERVICE: &str = "autopilot";
+/// The name of the one on every server, which takes a [`Question`].
+pub(super) const DIRECT_SERVICE: &str = "autopilot-server";
+/// The code with which a leader refuses a request of a later release.
+pub(super) const UNSUPPORTED: &str = "unsupported";
+
+pub(super) type Tags = BTreeMap<String, String>;
+pub(super) type Founders = BTreeMap<ServerId, ServerAddress>;
 
 /// A request that names no server is about its caller.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "kebab-case")]
 pub(super) enum Request {
-    Join { tags: BTreeMap<String, String> },
-    AddServer { id: ServerId, address: ServerAddress },
+    Join {
+        tags: Tags,
+    },
+    /// Adds the caller again after its join, if the leader can call it.
+    RepeatJoin,
+    /// Stores the tags of a member, and adds no server.
+    StoreTags {
+        tags: Tags,
+    },
+    AddServer {
+        id: ServerId,
+        address: ServerAddress,
+    },
     Health,
     RemoveDeadServers,
-    Stop,
+    /// Release 0.1.5 sends no start index.
+    Stop {
+        start_index: Option<LogIndex>,
+    },
     Leave,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "question", rename_all = "kebab-case")]
+pub(super) enum Question {
+    /// The response is `()`.
+    Ping,
+    /// The response is a [`FounderStatus`].
+    Founding,
+    /// The response is a [`Condition`]. Some member has `applied` the log up to here.
+    Condition { applied: LogIndex },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct FounderStatus {
+    pub(super) id: ServerId,
+    /// The address that it advertises.
+    pub(super) address: ServerAddress,
+    /// The list that it was given, if any.
+    pub(super) founders: Option<Founders>,
+    /// Whether it has a log or a snapshot, or hears a leader.
+    pub(super) has_cluster: bool,
+    /// Whether it has anything at all, such as a vote.
+    pub(super) has_state: bool,
+}
+
+/// What a member reports about itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Condition {
+    pub(super) applied: LogIndex,
+    pub(super) not_ready: Option<String>,
+    /// Its latest call to the server that asks.
+    pub(super) call: Option<LeaderCall>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum LeaderCall {
+    Took(Duration),
+    Failed,
 }
 
 /// The response to a request is `Result<T, Failure>`.
@@ -67,7 +129,7 @@ pub struct ClusterHealth {
     pub age: Duration,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Departed {
     Left,

@@ -1,24 +1,25 @@
 //! The leader's side of a `ManagedRaft`: passes each call to the request of the same purpose.
 
-use std::collections::BTreeMap;
-
 use raft::core::Peer;
 use raft::{Call, Calls, Raft, WeakRaft};
-use raft_types::{Server, ServerAddress, ServerId};
+use raft_types::{LogIndex, Server, ServerAddress, ServerId};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::protocol::{ClusterHealth, Departed, Failure, Request};
+use super::protocol::{ClusterHealth, Departed, Failure, Question, Request, Tags, UNSUPPORTED};
+use super::requests::ask;
 use crate::compat::reasons;
 use crate::driver::{Autopilot, Supervisor};
 use crate::model::{
     Actor, AddServerError, AddServerOutcome, ClusterError, LeaveResponse, NodeStatus, PruneError,
     PruneReport, Reason, RequestError, ServerState, Tombstone,
 };
-use crate::raft_application::{ReplicatedLedger, SetTagsError};
+use crate::raft_application::{INCARNATION_MIN, ReplicatedLedger, SetTagsError};
 
 /// How many calls run at once. That is as many as autopilot queues.
 const RUNNING_MAX: usize = 64;
+/// The code of the health check that an unreachable member fails.
+const NO_CONTACT: &str = "no-contact";
 
 /// Runs until every handle to the server is dropped.
 pub(super) async fn serve(
@@ -44,10 +45,11 @@ pub(super) async fn serve(
         };
         let Ok(request) = serde_json::from_slice(call.request()) else {
             let message = format!("the leader {} runs a release that lacks this request", raft.id());
-            respond(call, Err::<(), _>(Error::refused("unsupported", message)));
+            respond(call, Err::<(), _>(Error::refused(UNSUPPORTED, message)));
             continue;
         };
-        let (caller, is_join) = (call.caller().id.clone(), matches!(request, Request::Join { .. }));
+        let (caller, is_join) =
+            (call.caller().id.clone(), matches!(request, Request::Join { .. } | Request::RepeatJoin));
         if matches!(request, Request::Leave) && joining.iter().any(|(_, id)| *id == caller) {
             call.decline("the caller's join is still running");
             continue;
@@ -130,20 +132,22 @@ impl Leader {
         let caller = call.caller().clone();
         match request {
             Request::Join { tags } => respond(call, self.join(&caller, tags).await),
+            Request::RepeatJoin => respond(call, self.repeat_join(&caller).await),
             Request::Leave => {
                 let result = self.leave(&caller, call.is_from_new_server()).await;
                 respond(call, result);
             }
             // Nothing shows that it is meant for this cluster.
             _ if call.is_from_new_server() => call.decline("the caller has not joined the cluster yet"),
+            Request::StoreTags { tags } => respond(call, self.store_tags(&caller, &tags).await),
             Request::AddServer { id, address } => respond(call, self.add_server(id, address).await),
             Request::Health => respond(call, self.health().await),
             Request::RemoveDeadServers => respond(call, self.remove_dead_servers().await),
-            Request::Stop => respond(call, self.stop(&caller).await),
+            Request::Stop { start_index } => respond(call, self.stop(&caller, start_index).await),
         }
     }
 
-    async fn join(&self, server: &Peer, tags: BTreeMap<String, String>) -> Result<(), Error> {
+    async fn join(&self, server: &Peer, tags: Tags) -> Result<(), Error> {
         // The stored tags and the members must be current.
         self.raft.linearizable_read().await.map_err(|error| Error::Declined(error.to_string()))?;
         // The promoter must not see a new member without its tags. A member's tags wait until the caller is known to be it.
@@ -154,6 +158,27 @@ impl Leader {
         }
         self.autopilot.admit(server.id.clone(), server.address.clone(), None).await?;
         self.set_tags(server, &tags).await
+    }
+
+    async fn repeat_join(&self, server: &Peer) -> Result<(), Error> {
+        // Another process has taken its id since.
+        self.check_address(server)?;
+        // It would only be removed again, at the cost of the removal budget.
+        if let Err(cause) = ask::<()>(&self.raft, server, &Question::Ping).await {
+            let message = format!("the leader {} cannot call this server: {cause}", self.raft.id());
+            return Err(Error::waiting(NO_CONTACT, message, false));
+        }
+        self.autopilot.admit(server.id.clone(), server.address.clone(), None).await?;
+        Ok(())
+    }
+
+    async fn store_tags(&self, server: &Peer, tags: &Tags) -> Result<(), Error> {
+        self.raft.linearizable_read().await.map_err(|error| Error::Declined(error.to_string()))?;
+        self.check_address(server)?;
+        if self.raft.configuration().configuration.server(&server.id).is_none() {
+            return Err(Error::waiting(Reason::NotMember.code(), Reason::NotMember.to_string(), false));
+        }
+        self.set_tags(server, tags).await
     }
 
     async fn add_server(&self, id: ServerId, address: ServerAddress) -> Result<AddServerOutcome, Error> {
@@ -173,14 +198,14 @@ impl Leader {
         Ok(self.autopilot.add_server(id, address).await?)
     }
 
-    async fn set_tags(&self, server: &Peer, tags: &BTreeMap<String, String>) -> Result<(), Error> {
+    async fn set_tags(&self, server: &Peer, tags: &Tags) -> Result<(), Error> {
         if *self.ledger.tags(&server.id).unwrap_or_default() == *tags {
             return Ok(());
         }
         self.ledger.set_tags(&self.raft, server.id.clone(), tags).await.map_err(|error| match error {
             SetTagsError::Propose(error) => Error::unknown(&error),
             SetTagsError::Unsupported { server } => Error::waiting(
-                "unsupported",
+                UNSUPPORTED,
                 format!(
                     "tags cannot be stored until server {server} responds and has a `LedgerStateMachine`"
                 ),
@@ -208,13 +233,15 @@ impl Leader {
         Ok(report)
     }
 
-    async fn stop(&self, server: &Peer) -> Result<(), Error> {
+    async fn stop(&self, server: &Peer, start_index: Option<LogIndex>) -> Result<(), Error> {
         self.check_address(server)?;
         if self.has_no_successor(&server.id) {
             // It resumes the cluster when it restarts.
             return Ok(());
         }
-        let mut reasons = self.autopilot.safe_to_stop(server.id.clone()).await?.reasons;
+        let incarnation = start_index.map(|index| INCARNATION_MIN.saturating_add(index.0));
+        let autopilot = Autopilot { incarnation, ..self.autopilot.clone() };
+        let mut reasons = autopilot.safe_to_stop(server.id.clone()).await?.reasons;
         if reasons == [Reason::IsLeader] {
             return Err(self.hand_over().await);
         }

@@ -23,7 +23,7 @@ use crate::promoter::Promoter;
 
 /// A member's incarnation is its start index plus this. A counter or timestamp that an application passes to
 /// `Autopilot::admit` is not comparable with a log index, so it must stay below, where it lifts no tombstone.
-const INCARNATION_MIN: u64 = 1 << 62;
+pub(crate) const INCARNATION_MIN: u64 = 1 << 62;
 
 type Source<T> = Box<dyn Fn() -> T + Send + Sync>;
 type Tags = dyn Fn(&ServerId) -> BTreeMap<String, String> + Send + Sync;

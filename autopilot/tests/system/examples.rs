@@ -48,12 +48,11 @@ struct Processes {
 }
 
 impl Processes {
-    fn new(has_tls: bool) -> Self {
+    fn new(has_tls: bool, lowest: u16) -> Self {
         // These are below the ports that the system hands out, so a server finds its own free after a restart.
         let is_free = |first: &u16| (0..10).all(|at| TcpListener::bind(("127.0.0.1", first + at)).is_ok());
-        let lowest = if has_tls { 15_000 } else { 12_000 };
-        let ports = (lowest..lowest + 3_000).step_by(10).cycle().skip(std::process::id() as usize % 300);
-        let first_port = ports.take(300).find(is_free).expect("ten free ports");
+        let ports = (lowest..lowest + 2_000).step_by(10).cycle().skip(std::process::id() as usize % 200);
+        let first_port = ports.take(200).find(is_free).expect("ten free ports");
         let directory = tempfile::tempdir().unwrap();
 
         let write = |name: &str, text: String| std::fs::write(directory.path().join(name), text).unwrap();
@@ -79,7 +78,8 @@ impl Processes {
         let path = test.parent().unwrap().with_file_name("examples").join("follow_leadership");
         let (id, mut command) = (format!("n{server}"), Command::new(path));
         command.args([&id, &self.address(server)]).arg(self.directory.path().join(&id));
-        command.args(VOTERS.map(|voter| self.address(voter))).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args(VOTERS.map(|voter| format!("n{voter}={}", self.address(voter))));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         if self.has_tls {
             command.env("CERTIFICATES", self.directory.path());
         }
@@ -94,6 +94,11 @@ impl Processes {
         });
         assert!(next_line(&notices).expect("it starts").contains("listens"));
         self.running.insert(server, Process { child, responses, notices });
+    }
+
+    fn form(&mut self) {
+        VOTERS.into_iter().for_each(|server| self.start(server));
+        VOTERS.into_iter().for_each(|server| self.has_joined(server).unwrap());
     }
 
     fn has_joined(&self, server: u16) -> Result<(), String> {
@@ -213,14 +218,8 @@ impl Processes {
 }
 
 fn survive_a_kill_during_each_call(has_tls: bool) {
-    let mut cluster = Processes::new(has_tls);
-    cluster.start(1);
-    assert_eq!(cluster.ask(1, "init"), "created a cluster");
-    cluster.exit(1, "stop");
-    for server in VOTERS {
-        cluster.start(server);
-        cluster.has_joined(server).unwrap();
-    }
+    let mut cluster = Processes::new(has_tls, if has_tls { 14_000 } else { 12_000 });
+    cluster.form();
     cluster.until(2, "get", |_| true);
     assert!(cluster.ask(2, "init").contains("already has Raft state"));
 
@@ -249,4 +248,35 @@ fn processes_survive_a_kill_during_each_call() {
 #[test]
 fn processes_survive_a_kill_during_each_call_with_tls() {
     survive_a_kill_during_each_call(true);
+}
+
+#[test]
+fn rolling_restarts_under_load_fail_no_write() {
+    const BURST: u64 = 150;
+    let mut cluster = Processes::new(false, 16_000);
+    cluster.form();
+    let mut written = 0;
+    for round in 0..20 {
+        let stopping = cluster.settle()[round % 3];
+        // The others still write while the server stops.
+        for (server, process) in &mut cluster.running {
+            let count = if *server == stopping { BURST / 10 } else { BURST };
+            (0..count).for_each(|_| process.send("add 1"));
+        }
+        let expect_writes = |process: &Process, count: u64| {
+            for _ in 0..count {
+                let response = next_line(&process.responses).expect("it runs");
+                assert!(!response.starts_with("error"), "{response}, in round {round}");
+            }
+            count
+        };
+        written += expect_writes(&cluster.running[&stopping], BURST / 10);
+        cluster.exit(stopping, "stop");
+        for process in cluster.running.values() {
+            written += expect_writes(process, BURST);
+        }
+        cluster.start(stopping);
+        cluster.has_joined(stopping).unwrap();
+    }
+    assert_eq!(cluster.count(), written);
 }

@@ -270,6 +270,11 @@ impl Apply {
         Ok(())
     }
 
+    /// Ends the wait for the entries that are being applied, with an unknown outcome.
+    pub(super) fn abandon_replies(&self) {
+        self.reply_guard.0.replace(VecDeque::new());
+    }
+
     /// Lets the thread finish its work. The remaining replies fail when the returned value is dropped.
     pub(super) fn close(self) -> ReplyGuard {
         self.reply_guard

@@ -82,6 +82,7 @@ impl Actor {
     pub(super) fn handle_apply_stall(&mut self) {
         let Some(limit) = self.config.apply_stall_limit else { return };
         if self.feed.take_stall(self.now(), limit.max(self.config.election_timeout)) {
+            self.apply.abandon_replies();
             self.pending.abandon_from(LogIndex::ZERO);
             self.reads.fail_through(self.core.commit_index());
             self.snapshot_tasks.fail_stalled_requests();

@@ -10,6 +10,7 @@ use rand::RngExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::calls::outstanding::Outstanding;
 use super::calls::receive::Receiver;
 use super::calls::send::WAITING_BYTES_MAX;
 use super::calls::service::Service;
@@ -114,7 +115,7 @@ impl RaftBuilder {
         self
     }
 
-    /// Serves this service while the server leads. It replaces an earlier one of the same name.
+    /// Serves this service. It replaces an earlier one of the same name.
     #[must_use]
     pub fn service(mut self, service: Service) -> Self {
         self.services.retain(|earlier| earlier.name() != service.name());
@@ -277,6 +278,8 @@ impl RaftBuilder {
             call_handler,
             call_timeout: self.call_timeout,
             call_bytes: Semaphore::new(WAITING_BYTES_MAX),
+            outstanding: Outstanding::default(),
+            apply_stall_limit: self.config.apply_stall_limit,
             commands,
             batch_permits: Arc::new(Semaphore::new(self.config.proposal_queue)),
             batch_max: self.config.proposal_queue,

@@ -8,6 +8,7 @@ use raft_types::{Clock, Configuration, EntryId, LogIndex, ServerAddress, ServerI
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::calls::outstanding::Outstanding;
 use super::metrics::{LeadershipWatch, Metrics};
 use super::observe::observers::{Observation, Observer};
 use super::observe::views::Views;
@@ -78,6 +79,8 @@ pub(super) struct Inner {
     pub(super) call_timeout: Duration,
     /// One permit for each byte of the calls that wait for a response.
     pub(super) call_bytes: Semaphore,
+    pub(super) outstanding: Outstanding,
+    pub(super) apply_stall_limit: Option<Duration>,
     pub(super) commands: mpsc::Sender<Command>,
     /// One permit for each command of `propose_all` that may be queued.
     pub(super) batch_permits: Arc<Semaphore>,
@@ -146,6 +149,7 @@ impl Raft {
         if self.inner.views.reentry_guard.is_caller() {
             return Err(ReadError::WithinStateMachine);
         }
+        let _outstanding = self.inner.outstanding.begin().ok_or(ReadError::Stopped)?;
         self.try_request(|reply| Command::Read { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
 
@@ -162,6 +166,12 @@ impl Raft {
     #[must_use]
     pub fn reloadable_config(&self) -> ReloadableConfig {
         self.inner.views.reloadable.borrow().clone()
+    }
+
+    /// Returns [`Config::apply_stall_limit`](crate::Config::apply_stall_limit) as it applies now.
+    #[must_use]
+    pub fn apply_stall_limit(&self) -> Option<Duration> {
+        Some(self.inner.apply_stall_limit?.max(self.reloadable_config().election_timeout))
     }
 
     /// Returns how the snapshot thresholds apply now.
@@ -293,6 +303,13 @@ impl Raft {
     #[must_use]
     pub fn leadership(&self) -> LeadershipWatch {
         LeadershipWatch::new(self.inner.views.leadership.clone())
+    }
+
+    /// Prepares a [shutdown](Raft::shutdown) that fails no request. From now on, [`Raft::propose_to_leader`],
+    /// [`Raft::call_leader`] and [`Raft::linearizable_read`] fail as stopped. Resolves when those that began earlier have
+    /// returned, so give it a timeout. Dropping the future does not undo the call.
+    pub async fn drain(&self) {
+        self.inner.outstanding.drain().await;
     }
 
     /// Stops the server without a leadership transfer; call [`Raft::transfer_leadership`] first for a

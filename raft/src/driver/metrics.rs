@@ -37,6 +37,8 @@ pub struct Metrics {
     pub commit_index: LogIndex,
     /// The last entry that its state machine has applied.
     pub applied_index: LogIndex,
+    /// The last entry of the batch that its state machine is applying; `None` while that is idle, or busy with a snapshot.
+    pub applying_through: Option<LogIndex>,
     /// The last entry in its newest snapshot; zero without one.
     pub snapshot_index: LogIndex,
     /// The term of that entry.
@@ -264,6 +266,7 @@ pub(super) fn collect_metrics(
         bytes_since_snapshot: core.bytes_since_snapshot(),
         commit_index: core.commit_index(),
         applied_index: core.applied_index(),
+        applying_through: None,
         snapshot_index: core.snapshot().map_or(LogIndex::ZERO, |meta| meta.last.index),
         snapshot_term: core.snapshot().map_or(Term::default(), |meta| meta.last.term),
         checkpoint_index: core.checkpoint().map_or(LogIndex::ZERO, |meta| meta.last.index),

@@ -1,5 +1,7 @@
 //! The client's side of a session.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use bytes::Bytes;
 use raft_types::EntryId;
 use rand::RngExt;
@@ -81,7 +83,8 @@ impl Session {
     /// See [`SessionError`]. Dropping the future may leave an unused session.
     pub async fn open_on_leader(raft: &Raft) -> Result<Self, SessionError> {
         let nonce = rand::rng().random();
-        let applied = propose_repeatedly(raft, Bytes::new(), Self::opening(nonce)).await?;
+        let applied =
+            propose_repeatedly(raft, Bytes::new(), Self::opening(nonce), &Attempts::default()).await?;
         Self::opened(nonce, &applied.response)
     }
 
@@ -115,7 +118,7 @@ impl Session {
     pub fn request(&mut self, command: impl Into<Bytes>) -> SessionRequest<'_> {
         let number = self.next;
         self.next += 1;
-        SessionRequest { session: self, number, command: command.into() }
+        SessionRequest { session: self, number, command: command.into(), attempts: Attempts::default() }
     }
 }
 
@@ -125,6 +128,7 @@ pub struct SessionRequest<'a> {
     session: &'a Session,
     number: u64,
     command: Bytes,
+    attempts: Attempts,
 }
 
 impl SessionRequest<'_> {
@@ -132,21 +136,30 @@ impl SessionRequest<'_> {
     /// with another server each time.
     ///
     /// # Errors
-    /// See [`SessionError`]. Cancel safe: it may be dropped and called again.
+    /// See [`SessionError`]. An error describes only this attempt, so that it can name the leader;
+    /// [`SessionRequest::may_be_applied`] covers all. Cancel safe: it may be dropped and called again.
     pub async fn send(&self, raft: &Raft) -> Result<SessionResponse, SessionError> {
-        let Applied { id, response } = raft.propose_with(self.command.clone(), self.extensions()).await?;
+        let Applied { id, response } =
+            self.attempts.make(raft.propose_with(self.command.clone(), self.extensions())).await?;
         Ok(SessionResponse { id, response: Self::decode(&response)? })
     }
 
     /// Like [`SessionRequest::send`], on any server. Unlike [`Raft::propose_to_leader`], it also repeats an attempt whose
-    /// outcome is unknown, a few times. If the outcome stays unknown, call it again.
+    /// outcome is unknown, a few times. If the outcome stays unknown, call it again. Once an attempt may have been applied,
+    /// no later error denies that.
     ///
     /// # Errors
     /// See [`SessionError`]. Cancel safe: it may be dropped and called again.
     pub async fn send_to_leader(&self, raft: &Raft) -> Result<SessionResponse, SessionError> {
         let Applied { id, response } =
-            propose_repeatedly(raft, self.command.clone(), self.extensions()).await?;
+            propose_repeatedly(raft, self.command.clone(), self.extensions(), &self.attempts).await?;
         Ok(SessionResponse { id, response: Self::decode(&response)? })
+    }
+
+    /// Returns whether any call of [`send`](Self::send) or [`send_to_leader`](Self::send_to_leader) may have applied it.
+    #[must_use]
+    pub fn may_be_applied(&self) -> bool {
+        self.attempts.may_be_applied()
     }
 
     /// Returns the extensions to propose with the command, for a client that reaches the leader by its own
@@ -172,12 +185,38 @@ impl SessionRequest<'_> {
     }
 }
 
-async fn propose_repeatedly(raft: &Raft, command: Bytes, extensions: Bytes) -> Result<Applied, ProposeError> {
-    for attempt in 0..ATTEMPTS_MAX {
-        match raft.propose_to_leader_with(command.clone(), extensions.clone()).await {
+/// Counts the attempts that are not known to have failed. That includes those whose callers gave up.
+#[derive(Debug, Default)]
+struct Attempts(AtomicUsize);
+
+impl Attempts {
+    async fn make(
+        &self,
+        attempt: impl Future<Output = Result<Applied, ProposeError>>,
+    ) -> Result<Applied, ProposeError> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        let result = attempt.await;
+        if result.as_ref().is_err_and(|error| !error.may_be_applied()) {
+            self.0.fetch_sub(1, Ordering::Relaxed);
+        }
+        result
+    }
+
+    fn may_be_applied(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > 0
+    }
+}
+
+async fn propose_repeatedly(
+    raft: &Raft,
+    command: Bytes,
+    extensions: Bytes,
+    attempts: &Attempts,
+) -> Result<Applied, ProposeError> {
+    for _ in 0..ATTEMPTS_MAX {
+        match attempts.make(raft.propose_to_leader_with(command.clone(), extensions.clone())).await {
             Err(ProposeError::OutcomeUnknown) => {}
-            // This attempt was not applied, but an earlier one may be.
-            Err(error) if attempt > 0 && !error.may_be_applied() => break,
+            Err(error) if !error.may_be_applied() && attempts.may_be_applied() => break,
             result => return result,
         }
     }

@@ -17,10 +17,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use raft_types::{ServerAddress, ServerId};
+use rand::seq::SliceRandom;
 #[cfg(feature = "tls")]
 use tokio::io::AsyncReadExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
 use tokio::time::timeout;
 
 use super::SendError;
@@ -149,7 +150,8 @@ pub trait StreamLayer: Send + Sync + 'static {
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>>;
 
     /// Dials a server at the given address, including any handshake. The ID lets a layer verify the peer's
-    /// identity. It is empty if this server knows only the address, as when it joins.
+    /// identity. It is empty if this server knows only the address, as when it joins. That address is dialled again and
+    /// again, so that each server behind a name gets a turn.
     fn dial(&self, to: &Peer) -> Handshake;
 
     /// Stops listening immediately. Existing connections stay open.
@@ -209,8 +211,15 @@ impl StreamLayer for TcpLayer {
     }
 
     fn dial(&self, to: &Peer) -> Handshake {
-        let address = to.address.clone();
-        Box::pin(async move { with_nodelay(TcpStream::connect(address.as_str()).await?) })
+        let Peer { id, address } = to.clone();
+        Box::pin(async move {
+            let mut addresses = Vec::from_iter(lookup_host(address.as_str()).await?);
+            // The name may stand for several servers, of which the first that accepts cannot help.
+            if id.as_str().is_empty() {
+                addresses.shuffle(&mut rand::rng());
+            }
+            with_nodelay(TcpStream::connect(&addresses[..]).await?)
+        })
     }
 
     fn close(&self) {

@@ -3,6 +3,8 @@
 
 mod cluster;
 mod event;
+#[cfg(feature = "servers")]
+mod founding;
 mod healing;
 mod histories;
 mod judge;
@@ -19,6 +21,8 @@ mod summary;
 
 pub use cluster::{Cluster, Reply, Report, Statements};
 pub use event::{Event, Gap};
+#[cfg(feature = "servers")]
+pub use founding::play_formations;
 pub use histories::Histories;
 pub use model::Model;
 pub use promoter::{Defect, TestPromoter};

@@ -7,8 +7,9 @@ use sequences::{Cluster, Defect, Histories, Search};
 const USAGE: &str = "usage: sequences model|servers LENGTH [--one-in N] [--only EVENT,...] [--seed N] [--with scaler]
                  [--defect never-promotes|never-replaces]
        sequences model|servers histories COUNT [--seed N] [--with scaler]
+       sequences founding LENGTH [--one-in N]
 LENGTH is from 1 to 6. The seed chooses the sample of --one-in, or is that of the first history.
-`servers` needs the feature of that name. It plays everything with requests on the leader, and again with requests through a
+`founding` and `servers` need the feature `servers`. The latter plays everything with requests on the leader, and again with requests through a
 follower. In its place, `leader` or `follower` plays only that route.";
 
 enum Job {
@@ -38,6 +39,15 @@ fn run(arguments: &[String]) -> Option<bool> {
         "leader" => Some(passes::<sequences::Servers>(&job)),
         #[cfg(feature = "servers")]
         "follower" => Some(passes::<sequences::ThroughFollower>(&job)),
+        #[cfg(feature = "servers")]
+        "founding" => {
+            let Job::Sequences(search) = job else { return None };
+            let (played, failures) =
+                sequences::play_formations(search.length, search.one_in.try_into().ok()?);
+            failures.iter().for_each(|failure| println!("{failure}"));
+            println!("{played} formations, of which {} failed", failures.len());
+            Some(failures.is_empty())
+        }
         #[cfg(feature = "servers")]
         "servers" => {
             println!("On the leader:");

@@ -110,12 +110,7 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
     ];
 
     fn new(setup: Setup, promoter: TestPromoter) -> Self {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .max_blocking_threads(1)
-            .build();
-        let runtime = runtime.expect("the runtime starts");
+        let runtime = paused_runtime();
         let started_at = runtime.block_on(async { Instant::now() });
         let shared = Shared {
             promoter: Arc::new(promoter),
@@ -139,8 +134,12 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
         }
         let members = setup.shape.members();
         members.iter().for_each(|server| this.start(&server.id, &server.address));
-        let first = this.running[&members[0].id].raft();
-        this.complete(first.bootstrap(Configuration::new(members))).expect("the server is new");
+        if THROUGH_FOLLOWER {
+            this.form(&members);
+        } else {
+            let first = this.running[&members[0].id].raft();
+            this.complete(first.bootstrap(Configuration::new(members))).expect("the server is new");
+        }
         this
     }
 
@@ -335,6 +334,11 @@ async fn send(autopilot: &Autopilot, request: Request) -> Result<Response, Reque
     }
 }
 
+pub(crate) fn paused_runtime() -> Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().start_paused(true).max_blocking_threads(1).build().expect("the runtime starts")
+}
+
 fn config(setup: Setup) -> Config {
     Config { last_contact_threshold: HEARTBEAT * 2, ..setup.config() }
 }
@@ -389,7 +393,7 @@ impl ApplicationIntegration for Application {
     }
 }
 
-struct Echo;
+pub(crate) struct Echo;
 
 impl StateMachine for Echo {
     fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {

@@ -12,6 +12,12 @@ fn sample_of_the_pairs_keeps_the_promises() {
 }
 
 #[test]
+fn sample_of_the_formations_gives_one_cluster() {
+    let (played, failures) = sequences::play_formations(3, 997);
+    assert!(played > 20 && failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
 fn sample_of_the_pairs_keeps_the_promises_through_a_follower() {
     let summary = Search { one_in: 400, half: Some(1), ..Search::all(2) }.run::<ThroughFollower>();
     assert!(summary.has_passed(2), "{summary}");

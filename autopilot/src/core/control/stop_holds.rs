@@ -2,7 +2,7 @@
 //!
 //! Health alone is not enough, because the server is also healthy between the approval and its stop. A restart shows in
 //! its incarnation. If it did not respond when it was approved, it may have restarted just before, and its stop may still
-//! be to come. Its hold then lasts until it expires.
+//! be to come. Its hold then lasts until it expires, unless the request came from the server itself.
 //!
 //! If the application reports no incarnations, a loss of contact shows the restart. A hold also ends when its server is
 //! uncordoned, undrained, moved, or added again after it was gone. While it lasts, the server counts as cordoned, and no cleanup
@@ -44,9 +44,11 @@ impl StopHolds {
         Self(overrides.leaving.iter().map(|(id, until)| (id.clone(), hold(id, *until))).collect())
     }
 
-    pub(super) fn keep_until_expiry(&mut self, id: &ServerId) {
+    /// Records that the server did not respond when it was approved. If it made the request itself, that named its
+    /// incarnation.
+    pub(super) fn mark_unheard(&mut self, id: &ServerId, own_incarnation: Option<u64>) {
         if let Some(hold) = self.0.get_mut(id) {
-            hold.incarnation = Some(UNCONFIRMED);
+            hold.incarnation = Some(own_incarnation.unwrap_or(UNCONFIRMED));
         }
     }
 

@@ -181,7 +181,7 @@ impl Handler<'_, '_> {
         if response.safe {
             self.place_hold(id);
             if is_unheard {
-                self.leader.run.keep_hold_until_expiry(id);
+                self.leader.run.hold_unheard(id, self.caller.incarnation);
             }
         }
         Ok(response)

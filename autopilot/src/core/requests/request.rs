@@ -16,6 +16,8 @@ pub struct Caller {
     pub is_forced: bool,
     /// Whether a stop or a leave is refused if no server has its id.
     pub refuses_unknown_ids: bool,
+    /// The incarnation of the server that asks to stop, if that is the caller.
+    pub incarnation: Option<u64>,
     /// Whether it has waited for the ledger for as long as it may.
     pub has_waited: bool,
 }
@@ -23,7 +25,7 @@ pub struct Caller {
 impl Caller {
     #[must_use]
     pub const fn new(by: Actor) -> Self {
-        Self { by, is_forced: false, refuses_unknown_ids: false, has_waited: false }
+        Self { by, is_forced: false, refuses_unknown_ids: false, incarnation: None, has_waited: false }
     }
 }
 

@@ -22,12 +22,16 @@ use crate::notes;
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
 
+/// Member reports that do not come from the application.
+pub(crate) type Collected = tokio::sync::watch::Receiver<BTreeMap<ServerId, MemberReport>>;
+
 /// Everything outside autopilot that the task calls, with the timeouts and other options from the builder.
 pub(crate) struct ExternalCalls {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) application: Arc<dyn ApplicationIntegration>,
     /// The promoter to use if the application provides none.
     pub(crate) promoter: Arc<dyn Promoter>,
+    pub(crate) collected: Option<Collected>,
     pub(crate) intervals: Intervals,
     /// Whether a failed voter is replaced without waiting for the reconcile interval.
     pub(crate) fast_repair: bool,
@@ -167,7 +171,15 @@ impl ExternalCalls {
     /// Returns `None` if the call fails.
     async fn member_reports(&self) -> Option<BTreeMap<ServerId, MemberReport>> {
         let result = self.ask_application(&self.slots.reports, |it| async move { it.member_reports().await });
-        self.faults.record("member_reports", result.await).ok()
+        let mut reports = self.faults.record("member_reports", result.await).ok()?;
+        for (id, collected) in self.collected.iter().flat_map(|it| it.borrow().clone()) {
+            let report = reports.entry(id).or_default();
+            report.not_ready = report.not_ready.take().or(collected.not_ready);
+            if report.round_trips.is_empty() {
+                report.round_trips = collected.round_trips;
+            }
+        }
+        Some(reports)
     }
 
     pub(crate) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {

@@ -109,6 +109,8 @@ pub struct Autopilot {
     pub(crate) by: Actor,
     pub(crate) is_forced: bool,
     pub(crate) refuses_unknown_ids: bool,
+    /// See [`Caller::incarnation`].
+    pub(crate) incarnation: Option<u64>,
 }
 
 /// The time at which the clock of every run starts. It is far from zero, so that timestamps inherited from earlier
@@ -562,6 +564,7 @@ impl Autopilot {
                 by: self.by.clone(),
                 is_forced: self.is_forced,
                 refuses_unknown_ids: self.refuses_unknown_ids,
+                incarnation: self.incarnation,
                 has_waited,
             };
             match self.call(|reply| Command::Request { request: request.clone(), caller, reply }).await {
@@ -628,8 +631,13 @@ mod tests {
             events: broadcast::Sender::new(1),
             inherited_audit: Mutex::default(),
         });
-        let autopilot =
-            Autopilot { shared, by: Actor::REQUESTER, is_forced: false, refuses_unknown_ids: false };
+        let autopilot = Autopilot {
+            shared,
+            by: Actor::REQUESTER,
+            is_forced: false,
+            refuses_unknown_ids: false,
+            incarnation: None,
+        };
         // This leaves the request in the queue, as a send does that races with the end of the task.
         let both = async { tokio::join!(biased; autopilot.voters_count(), async { queue.close() }) };
         let (count, ()) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("a reply");

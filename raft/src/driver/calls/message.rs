@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! request    kind:u8 is_new:u8 cluster:u64le length:u32le head body
-//!            kind 0 asks who leads; 1 proposes the body, with the head as its extensions; 2 sends it to the service in the head
+//!            kind 0 asks who leads; 1 proposes the body, with the head as its extensions; 2 sends it to the service in the
+//!            head, on the leader; 3 does so on the receiver
 //! response   0 term:u64le index:u64le data      the entry is zero for a service
 //!            1 JSON                             any other outcome
 //! ```
@@ -21,6 +22,7 @@ pub(super) enum Request {
     FindLeader,
     Propose { data: Bytes, extensions: Bytes },
     Service { name: Bytes, data: Bytes },
+    Direct { name: Bytes, data: Bytes },
 }
 
 /// The cluster to which the sender of a call belongs.
@@ -42,9 +44,9 @@ impl Request {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::FindLeader => 0,
-            Self::Propose { data, extensions: head } | Self::Service { name: head, data } => {
-                head.len() + data.len()
-            }
+            Self::Propose { data, extensions: head }
+            | Self::Service { name: head, data }
+            | Self::Direct { name: head, data } => head.len() + data.len(),
         }
     }
 
@@ -53,6 +55,7 @@ impl Request {
             Self::FindLeader => (0, &[], &[]),
             Self::Propose { data, extensions } => (1, extensions, data),
             Self::Service { name, data } => (2, name, data),
+            Self::Direct { name, data } => (3, name, data),
         };
         let mut out = BytesMut::with_capacity(14 + head.len() + body.len());
         out.put_u8(kind);
@@ -74,6 +77,7 @@ impl Request {
             0 => Self::FindLeader,
             1 => Self::Propose { data, extensions: head },
             2 => Self::Service { name: head, data },
+            3 => Self::Direct { name: head, data },
             _ => return None,
         };
         let cluster = (cluster != 0).then_some(ClusterId(cluster));
@@ -183,7 +187,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(kind in 0..4_u8, length in 0..40_u32, rest: Vec<u8>) {
+        fn any_bytes_are_read_without_a_panic(kind in 0..5_u8, length in 0..40_u32, rest: Vec<u8>) {
             let bytes = [&[kind, 0][..], &[1; 8], &length.to_le_bytes(), &rest].concat();
             for end in 0..=bytes.len() {
                 if let Some((request, origin)) = Request::decode(&bytes[..end]) {

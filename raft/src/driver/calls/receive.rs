@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::message::{Origin, Outcome, Request, Response, encode_response};
-use super::service::{NOT_JOINED, Service};
+use super::service::{NOT_JOINED, Scope, Service};
 use crate::core::{Peer, Role};
 use crate::driver::observe::watchers::MetricsSubscribers;
 use crate::driver::proposals::{check_size, queue_now};
@@ -49,30 +49,40 @@ impl Receiver {
             return Err(Outcome::Unsupported { what: "this kind of request".to_owned() });
         };
         let metrics = self.metrics.newest();
-        if metrics.configuration.is_empty() {
-            return Err(Outcome::declined("it has not joined a cluster"));
-        }
-        let is_new = origin == Origin::NewServer;
-        if !is_new && origin != Origin::of(&metrics.configuration) {
+        let members = &metrics.configuration;
+        if origin != Origin::NewServer && !members.is_empty() && origin != Origin::of(members) {
             return Err(Outcome::OtherCluster);
         }
-        if metrics.role != Role::Leader {
-            return Err(redirect(metrics.leader.clone()));
-        }
+        // A member has no cluster id until its first entries or its first snapshot have arrived.
+        let is_new = origin == Origin::NewServer
+            && members.server(&from.id).is_none_or(|it| it.address != from.address);
         match request {
+            Request::Direct { name, data } => self.submit(Scope::AnyServer, &name, from, is_new, data),
+            _ if members.is_empty() => Err(Outcome::declined("it has not joined a cluster")),
+            _ if metrics.role != Role::Leader => Err(redirect(metrics.leader.clone())),
             Request::FindLeader => Err(redirect(Some(self.me.clone()))),
             Request::Propose { .. } if is_new => Err(Outcome::declined(NOT_JOINED)),
             Request::Propose { data, extensions } => self.propose(data, extensions).map_err(outcome_of),
-            Request::Service { name, data } => {
-                let Some(service) = self.services.iter().find(|it| it.name() == name) else {
-                    let what =
-                        format!("the service {:?}", String::from_utf8_lossy(&name[..name.len().min(256)]));
-                    return Err(Outcome::Unsupported { what });
-                };
-                check_size(data.len(), self.command_bytes_max).map_err(outcome_of)?;
-                service.submit(from.clone(), is_new, data).map(Started::Service)
-            }
+            Request::Service { name, data } => self.submit(Scope::Leader, &name, from, is_new, data),
         }
+    }
+
+    fn submit(
+        &self,
+        scope: Scope,
+        name: &[u8],
+        from: &Peer,
+        is_new: bool,
+        data: Bytes,
+    ) -> Result<Started, Outcome> {
+        let Some(service) = self.services.iter().find(|it| it.name().as_bytes() == name && it.scope == scope)
+        else {
+            let name = String::from_utf8_lossy(&name[..name.len().min(256)]);
+            let place = if scope == Scope::AnyServer { " for direct calls" } else { "" };
+            return Err(Outcome::Unsupported { what: format!("the service {name:?}{place}") });
+        };
+        check_size(data.len(), self.command_bytes_max).map_err(outcome_of)?;
+        service.submit(from.clone(), is_new, data).map(Started::Service)
     }
 
     fn propose(&self, data: Bytes, extensions: Bytes) -> Result<Started, ProposeError> {

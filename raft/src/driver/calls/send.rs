@@ -92,7 +92,7 @@ impl Raft {
         match self.route(&Request::Propose { data, extensions }, &CallOptions::default()).await {
             Ok(result) => result,
             Err(CallError::OutcomeUnknown { cause }) => {
-                tracing::debug!(cause, "the outcome of a forwarded proposal is unknown");
+                self.inner.outstanding.log_unknown_outcome(cause);
                 Err(ProposeError::OutcomeUnknown)
             }
             Err(CallError::TooLarge { size, limit }) => Err(ProposeError::TooLarge { size, limit }),
@@ -107,7 +107,7 @@ impl Raft {
     /// [declined](crate::Call::decline) it. A server that knows no leader asks the members of its configuration.
     ///
     /// The transport authenticates the caller as for any request, and the leader checks its cluster id. A server without a
-    /// configuration has no cluster id, so it can call only a service that is
+    /// configuration has no cluster id. Until the leader lists it, it can call only a service that is
     /// [open to new servers](crate::Service::open_to_new_servers). The call fails at once if the transport or the leader takes
     /// no calls, as with hashicorp/raft.
     ///
@@ -143,15 +143,45 @@ impl Raft {
         request: impl Into<Bytes>,
         options: &CallOptions,
     ) -> Result<Bytes, CallError> {
-        let (name, data) = (Bytes::copy_from_slice(service.as_bytes()), request.into());
-        let (size, limit) = (name.len() + data.len(), self.inner.command_bytes_max);
-        if size > limit {
-            return Err(CallError::TooLarge { size, limit });
-        }
-        match self.route(&Request::Service { name, data }, options).await? {
+        let request =
+            Request::Service { name: Bytes::copy_from_slice(service.as_bytes()), data: request.into() };
+        self.check_call_size(&request)?;
+        match self.route(&request, options).await? {
             Ok(applied) => Ok(applied.response),
             Err(error) => Err(CallError::OutcomeUnknown { cause: error.to_string() }),
         }
+    }
+
+    /// Sends a request once to a [direct](crate::Service::direct) service on one server, which need not be a member. A
+    /// server with another id or another cluster's id rejects it. The limits are those of [`Raft::call_leader`].
+    ///
+    /// # Errors
+    /// See [`CallError`]. Release 0.1.5 does not support the call. Dropping the future does not undo it.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with time enabled.
+    pub async fn call_server(
+        &self,
+        server: &Peer,
+        service: &str,
+        request: impl Into<Bytes>,
+    ) -> Result<Bytes, CallError> {
+        let request =
+            Request::Direct { name: Bytes::copy_from_slice(service.as_bytes()), data: request.into() };
+        self.check_call_size(&request)?;
+        let mut leadership = self.inner.views.leadership.clone();
+        match self.attempt(server, &request, &mut leadership, self.inner.call_timeout).await {
+            Ok(applied) => Ok(applied.response),
+            Err(Failure::Retry(error) | Failure::Final(error)) => Err(error),
+            Err(Failure::Redirect(_) | Failure::Proposal(_)) => {
+                Err(CallError::OutcomeUnknown { cause: UNREADABLE.to_owned() })
+            }
+        }
+    }
+
+    fn check_call_size(&self, request: &Request) -> Result<(), CallError> {
+        let (size, limit) = (request.size(), self.inner.command_bytes_max);
+        if size > limit { Err(CallError::TooLarge { size, limit }) } else { Ok(()) }
     }
 
     /// Repeats a request until a leader has taken it. The inner error is that leader's verdict on a proposal.
@@ -160,6 +190,7 @@ impl Raft {
         request: &Request,
         options: &CallOptions,
     ) -> Result<Result<Applied, ProposeError>, CallError> {
+        let _outstanding = self.inner.outstanding.begin().ok_or(CallError::Stopped)?;
         let limit = options.timeout.unwrap_or(Duration::MAX).min(self.inner.call_timeout);
         let deadline = Instant::now() + limit;
         let mut leadership = self.inner.views.leadership.clone();
@@ -302,7 +333,10 @@ impl Raft {
             let bytes = request.encode(Origin::of(&self.current_metrics().configuration));
             let response = match is_local {
                 true => self.inner.call_handler.handle(to, &bytes).await,
-                false => self.exchange(to, bytes, leadership, limit).await?,
+                false => {
+                    let needs_leader = !matches!(request, Request::Direct { .. });
+                    self.exchange(to, bytes, needs_leader, leadership, limit).await?
+                }
             };
             decode_response(&response)
         };
@@ -314,6 +348,7 @@ impl Raft {
         &self,
         to: &Peer,
         request: Bytes,
+        needs_leader: bool,
         leadership: &mut LeadershipReceiver,
         limit: Duration,
     ) -> Result<Bytes, Failure> {
@@ -333,7 +368,7 @@ impl Raft {
                     if changed.is_err() {
                         break CallFailure::Lost("this server has stopped".to_owned());
                     }
-                    if self.known_leader(leadership).is_none_or(|it| it.address == to.address) {
+                    if !needs_leader || self.known_leader(leadership).is_none_or(|it| it.address == to.address) {
                         continue;
                     }
                     if pending.withdraw() {

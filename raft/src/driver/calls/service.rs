@@ -1,4 +1,4 @@
-//! An application's services, which any server can call on the leader.
+//! An application's services, which other servers can call.
 
 use std::fmt;
 
@@ -38,8 +38,16 @@ const QUEUE_MAX: usize = 256;
 #[derive(Debug)]
 pub struct Service {
     name: String,
+    pub(super) scope: Scope,
     is_open_to_new_servers: bool,
     queue: mpsc::Sender<Call>,
+}
+
+/// Where a service runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Leader,
+    AnyServer,
 }
 
 impl Service {
@@ -47,7 +55,7 @@ impl Service {
     #[must_use]
     pub fn new(name: impl Into<String>) -> (Self, Calls) {
         let (queue, calls) = mpsc::channel(QUEUE_MAX);
-        (Self { name: name.into(), is_open_to_new_servers: false, queue }, Calls(calls))
+        (Self { name: name.into(), scope: Scope::Leader, is_open_to_new_servers: false, queue }, Calls(calls))
     }
 
     /// Also accepts calls from servers that have not joined a cluster, and so have no cluster id. Only the transport
@@ -55,6 +63,13 @@ impl Service {
     #[must_use]
     pub fn open_to_new_servers(self) -> Self {
         Self { is_open_to_new_servers: true, ..self }
+    }
+
+    /// Makes this a service for [`Raft::call_server`](crate::Raft::call_server) instead. It runs on every server, even on one
+    /// that has not joined a cluster.
+    #[must_use]
+    pub fn direct(self) -> Self {
+        Self { scope: Scope::AnyServer, ..self }
     }
 
     /// Returns the name by which it is called.
@@ -99,8 +114,8 @@ impl Calls {
     }
 }
 
-/// A request to a [`Service`]. This server led when the request arrived, but may have lost leadership since. If the call
-/// is dropped, its caller gets [`CallError::OutcomeUnknown`](crate::CallError::OutcomeUnknown).
+/// A request to a [`Service`]. Unless that is [direct](Service::direct), this server led when the request arrived, but may
+/// have lost leadership since. If the call is dropped, its caller gets [`CallError::OutcomeUnknown`](crate::CallError::OutcomeUnknown).
 pub struct Call {
     caller: Peer,
     is_from_new_server: bool,
@@ -115,7 +130,8 @@ impl Call {
         &self.caller
     }
 
-    /// Returns whether the caller has not joined a cluster. Otherwise it has this cluster's id, but may have been removed.
+    /// Returns whether the caller has not joined a cluster. Otherwise it is a member, or has this cluster's id and may
+    /// have been removed.
     #[must_use]
     pub const fn is_from_new_server(&self) -> bool {
         self.is_from_new_server

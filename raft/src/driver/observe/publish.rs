@@ -38,7 +38,8 @@ impl Actor {
 
     pub(in crate::driver) fn current_metrics(&self) -> Metrics {
         let metrics = collect_metrics(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
-        Metrics { quarantined: self.repair.is_quarantined(), ..metrics }
+        let applying_through = self.feed.applying_through(metrics.applied_index);
+        Metrics { quarantined: self.repair.is_quarantined(), applying_through, ..metrics }
     }
 
     pub(in crate::driver) fn publish(&mut self) {

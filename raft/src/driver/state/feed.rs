@@ -62,6 +62,11 @@ impl Feed {
         self.is_busy = false;
     }
 
+    /// Returns the last of the entries that are being applied. A snapshot dispatches nothing beyond `applied`.
+    pub(in crate::driver) fn applying_through(&self, applied: LogIndex) -> Option<LogIndex> {
+        (self.is_busy && self.since.is_some() && self.dispatched > applied).then_some(self.dispatched)
+    }
+
     /// Returns true once for each `limit` that the work in progress takes.
     pub(in crate::driver) fn take_stall(&mut self, now: Time, limit: Duration) -> bool {
         let is_stalled = self.is_busy && self.since.is_some_and(|since| now.since(since) > limit);

@@ -24,13 +24,15 @@ use crate::transport::layer::{ByteStream, ReadHalf, WriteHalf};
 const WRITE_BYTES: usize = 256 << 10;
 /// For how long calls fail without another dial. Otherwise busy callers could use up the ports that Raft needs.
 const DIAL_PAUSE: Duration = Duration::from_millis(50);
+/// For how long a connection to an unknown server is used. Its address may be a name that stands for several.
+const ANONYMOUS_LIFETIME: Duration = Duration::from_millis(250);
 /// How often a silent connection is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(context: Arc<Context>, to: Peer, mut queue: mpsc::Receiver<OutgoingCall>) {
     let sending = async {
         match open(&context, &to).await {
-            Ok(stream) => exchange(&context, stream, &mut queue).await,
+            Ok(stream) => exchange(&context, &to, stream, &mut queue).await,
             Err(failure) => {
                 let until = Instant::now() + DIAL_PAUSE;
                 while let Ok(Some(call)) = timeout_at(until, queue.recv()).await {
@@ -82,13 +84,18 @@ impl InFlight {
 }
 
 /// Uses the connection until it fails or is idle.
-async fn exchange(context: &Context, stream: ByteStream, queue: &mut mpsc::Receiver<OutgoingCall>) {
+async fn exchange(
+    context: &Context,
+    to: &Peer,
+    stream: ByteStream,
+    queue: &mut mpsc::Receiver<OutgoingCall>,
+) {
     let (read, write) = stream.into_split();
     let in_flight = InFlight { calls: Mutex::default(), capacity: Semaphore::new(CALLS_MAX) };
     let result = tokio::select! {
         // A request that is written after the peer has closed the connection would have an unknown outcome.
         biased;
-        result = read_responses(context, read, &in_flight) => result,
+        result = read_responses(context, to, read, &in_flight) => result,
         result = write_requests(context, write, queue, &in_flight) => result,
     };
     queue.close();
@@ -139,6 +146,7 @@ async fn write_requests(
 
 async fn read_responses(
     context: &Context,
+    to: &Peer,
     mut read: ReadHalf,
     in_flight: &InFlight,
 ) -> Result<(), SendError> {
@@ -146,7 +154,8 @@ async fn read_responses(
     // The server that closes an idle connection must be this one, which knows that no request is on its way.
     let idle_timeout = options.idle_timeout / 2;
     let mut frames = FrameBuffer::new(Limits { items_max: 0, ..Limits::default() });
-    let mut heard_at = Instant::now();
+    let opened_at = Instant::now();
+    let mut heard_at = opened_at;
     loop {
         while let Some(frame) = frames.take_call().map_err(|error| SendError::Refused(error.to_string()))? {
             let Some((call, _)) = in_flight.calls().remove(&frame.number) else {
@@ -154,6 +163,12 @@ async fn read_responses(
             };
             in_flight.capacity.add_permits(1);
             call.respond(frame.body);
+        }
+        if to.id.as_str().is_empty()
+            && opened_at.elapsed() >= ANONYMOUS_LIFETIME
+            && in_flight.calls().is_empty()
+        {
+            return Ok(());
         }
         match timeout(CHECK_INTERVAL, read.read_buf(frames.space())).await {
             Ok(Ok(0)) => return Err(SendError::Broken(io::ErrorKind::UnexpectedEof.into())),

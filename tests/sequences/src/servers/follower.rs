@@ -8,7 +8,9 @@ use autopilot::core::requests::{Request, Response};
 use autopilot::error::ManagedError;
 use autopilot::membership::AddServerOutcome;
 use autopilot::overrides::StopResponse;
-use autopilot::{ClusterError, ManagedRaft, ServerId, State};
+use autopilot::{ClusterError, ManagedRaft, Server, ServerId, State};
+use raft::Suffrage;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Servers;
@@ -18,6 +20,22 @@ use crate::cluster::{Reply, tags};
 const JOIN_MAX: Duration = Duration::from_secs(25);
 
 impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
+    /// Has the voters create the cluster, and the others join it.
+    pub(super) fn form(&self, members: &[Server]) {
+        let voters = members.iter().filter(|it| it.suffrage == Suffrage::Voter);
+        let founders = Vec::from_iter(voters.map(|it| (it.id.clone(), it.address.clone())));
+        self.complete(async {
+            let mut calls = JoinSet::new();
+            for server in self.running.values().cloned() {
+                let founders = founders.clone();
+                calls.spawn(
+                    async move { server.form_or_join(founders, &[]).await.expect("the server joins") },
+                );
+            }
+            calls.join_all().await;
+        });
+    }
+
     /// Returns a running member that does not lead, if this route is in use. The last one is often a standby or new.
     pub(super) fn follower(&self) -> Option<&ManagedRaft> {
         let (leader, _) = self.leading().filter(|_| THROUGH_FOLLOWER)?;

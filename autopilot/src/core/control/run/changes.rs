@@ -120,8 +120,8 @@ impl Run {
     }
 
     /// Keeps a restart from ending the hold that was just placed.
-    pub(crate) fn keep_hold_until_expiry(&mut self, id: &ServerId) {
-        self.stop_holds.keep_until_expiry(id);
+    pub(crate) fn hold_unheard(&mut self, id: &ServerId, own_incarnation: Option<u64>) {
+        self.stop_holds.mark_unheard(id, own_incarnation);
     }
 
     pub(crate) fn details<'a>(

@@ -1,18 +1,27 @@
 //! `ManagedRaft` on real Raft servers, at default settings.
 
+mod founding;
+mod health;
+mod joining;
+mod ports;
+mod stopping;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::error::ManagedError;
-use autopilot::ledger::LedgerStateMachine;
+use autopilot::ledger::{LedgerStateMachine, ReplicatedLedger};
 use autopilot::overrides::LeaveResponse;
 use autopilot::testing::runtime_clock;
 use autopilot::{Autopilot, ManagedRaft, RaftApplication, State};
+use parking_lot::Mutex;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
-use raft::{CallError, Configuration, Executor, Raft, RaftBuilder, Server};
+use raft::{CallError, Configuration, Executor, Operation, Raft, RaftBuilder, Server};
 use tokio::time::timeout;
 
+use self::ports::Ports;
 use crate::support::servers::Ping;
 use crate::support::{id, sleep_secs, wait_until};
 
@@ -20,14 +29,36 @@ use crate::support::{id, sleep_secs, wait_until};
 #[derive(Default)]
 struct Machines {
     network: MemoryNetwork,
+    /// Takes the place of the network.
+    ports: Option<Ports>,
     disks: BTreeMap<String, (MemoryLog, MemorySnapshots)>,
+    ledgers: BTreeMap<String, ReplicatedLedger>,
+    delays: Arc<Mutex<BTreeMap<String, (Operation, Duration)>>>,
 }
 
 impl Machines {
+    fn with_ports() -> (Self, Ports) {
+        let ports = Ports::default();
+        (Self { ports: Some(ports.clone()), ..Self::default() }, ports)
+    }
+
+    /// Slows down one operation of a server.
+    fn delay(&self, id: &str, operation: Operation, delay: Duration) {
+        self.delays.lock().insert(id.to_owned(), (operation, delay));
+    }
+
     fn parts(&mut self, id: &str, address: &str, machine: impl raft::StateMachine) -> RaftBuilder {
         let (log, snapshots) = self.disks.entry(id.to_owned()).or_default().clone();
-        let parts = Raft::builder(id, machine).executor(Executor::tasks(|_| Duration::ZERO));
-        parts.log_store(log).snapshots(snapshots).transport(self.network.transport(address))
+        let (delays, key) = (self.delays.clone(), id.to_owned());
+        let executor = Executor::tasks(move |operation| match delays.lock().get(&key) {
+            Some((slow, delay)) if *slow == operation => *delay,
+            _ => Duration::ZERO,
+        });
+        let parts = Raft::builder(id, machine).executor(executor).log_store(log).snapshots(snapshots);
+        match &self.ports {
+            Some(ports) => parts.transport(ports.transport(address)),
+            None => parts.transport(self.network.transport(address)),
+        }
     }
 
     async fn start(&mut self, id: &str) -> ManagedRaft {
@@ -36,6 +67,7 @@ impl Machines {
 
     async fn start_at(&mut self, id: &str, address: &str) -> ManagedRaft {
         let (machine, ledger) = LedgerStateMachine::new(Ping);
+        self.ledgers.insert(id.to_owned(), ledger.clone());
         let start = ManagedRaft::start_with(self.parts(id, address, machine), ledger.clone(), |raft| {
             let application = RaftApplication::new(raft, Duration::from_secs(5)).ledger(ledger);
             Autopilot::builder(raft.clone(), application).clock(runtime_clock())
@@ -280,7 +312,7 @@ async fn under_a_leader_without_the_handle_only_a_member_joins_and_no_ledger_rea
         .unwrap();
     n2.join(["n1"], &[]).await.unwrap();
     let new = machines.start("n3").await;
-    for result in [n2.join(["n1"], &[("rack", "b")]).await, new.join(["n2"], &[]).await, n2.stop().await] {
+    for result in [new.join(["n2"], &[]).await, n2.stop().await] {
         assert!(matches!(result, Err(ManagedError::NoLeader(CallError::Unsupported { .. }))), "{result:?}");
     }
 
