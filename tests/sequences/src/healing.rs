@@ -81,6 +81,7 @@ pub(crate) struct Healing {
     leader: Option<ServerId>,
     configuration: Configuration,
     elected_at: Duration,
+    earlier_elections: Vec<Duration>,
     /// Whether a quorum has been missing since the last election. No ledger could be stored then.
     had_outage: bool,
     /// The first election after the last outage, at which every stabilization time began again.
@@ -136,6 +137,7 @@ impl Healing {
             leader: None,
             configuration: Configuration::new(setup.shape.members()),
             elected_at: Duration::ZERO,
+            earlier_elections: Vec::new(),
             had_outage: false,
             recovered_at: Duration::ZERO,
             has_ledger: false,
@@ -303,6 +305,7 @@ impl Healing {
     }
 
     fn record_election(&mut self, judge: &Judge) {
+        self.earlier_elections.push(self.elected_at);
         (self.leader, self.elected_at) = (Some(judge.leader.clone()), judge.now);
         if self.had_outage {
             self.recovered_at = judge.now;
@@ -533,9 +536,16 @@ impl Healing {
         // Each new leader loses the time since the ledger was stored. The limit has room for that once.
         let flap_delay = FLAP_DELAY_MAX + LEDGER_AGE * record.elections.saturating_sub(1);
         let wait = if may_flap { flap_delay } else { STABILIZATION };
+        // Each election before the ledger confirmed it has restarted the stabilization.
+        let mut stabilizing_from = healthy_from.max(self.recovered_at);
+        for elected_at in &self.earlier_elections {
+            if *elected_at < stabilizing_from + STABILIZATION + LEDGER_AGE {
+                stabilizing_from = stabilizing_from.max(*elected_at);
+            }
+        }
         // A sequence begins when the ledger confirms the first members.
         let is_confirmed = since.max(self.recovered_at).is_zero()
-            || healthy_from.max(self.recovered_at) + STABILIZATION + LEDGER_AGE <= self.elected_at;
+            || stabilizing_from + STABILIZATION + LEDGER_AGE <= self.elected_at;
         if is_confirmed && self.has_ledger {
             return healthy_from + wait;
         }

@@ -115,6 +115,11 @@ impl Judge {
         }
     }
 
+    /// Records for how long a request has run. No update detects a failure while its probes wait.
+    pub(crate) fn delay_detection(&mut self, time: Duration) {
+        self.stops.iter_mut().filter(|at| self.now < **at + DETECTION).for_each(|at| *at += time);
+    }
+
     /// Checks what has changed in Raft.
     pub(crate) fn observe(&mut self, now: Duration, leader: Option<(ServerId, Configuration)>) -> Verdict {
         self.now = now;
@@ -175,6 +180,12 @@ impl Judge {
         if let Ok(Response::Cleanup(report)) = &reply.result {
             let in_doubt = report.kept.iter().filter(|it| matches!(it.reason, Reason::EngineRefused { .. }));
             self.told.extend(in_doubt.map(|it| it.id.clone()));
+        }
+        if let (Request::ApplyOverride(Uncordon { server } | Undrain { server }), Outcome::Partial) =
+            (request, outcome)
+            && self.bar(server).is_some()
+        {
+            self.may_be_barred.insert(server.clone());
         }
         let (lifted, id): (&[Bar], _) = match (request, outcome) {
             (

@@ -285,7 +285,9 @@ impl<C: Cluster> Player<C> {
         let (before, report_before) = (self.script.judge.clone(), self.cluster.report());
         // Otherwise a change from before the outage may only now become visible.
         let had_leader = self.cluster.leader().is_some();
+        let sent_at = self.now();
         let reply = self.cluster.request(request.clone());
+        self.script.judge.delay_detection(self.cluster.now().saturating_sub(sent_at));
         self.trace(|| format!("{:?}", reply.result));
         self.script.healing.responded(request, Outcome::of(&reply), self.cluster.now());
         if Outcome::of(&reply) != Outcome::Refused {

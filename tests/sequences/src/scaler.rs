@@ -254,9 +254,11 @@ impl Scaler {
         let size = members.filter(|it| judge.running.contains_key(&it.id)).count();
         let may_be_last_copy =
             self.predecessors.values().chain(judge.running.keys()).any(|it| self.last_copies.contains(it));
-        // Of several late machines, the cluster cannot tell whether each is one that it has asked for.
-        let may_be_unasked =
-            self.is_bypassed || (self.started > 1 && (self.boot == Boot::Slow || self.had_outage));
+        // Of several late machines, the cluster cannot tell whether each is one that it has asked for. During an outage, the
+        // request for even one may expire.
+        let may_be_unasked = self.is_bypassed
+            || (self.started > 0 && self.had_outage)
+            || (self.started > 1 && self.boot == Boot::Slow);
         let machines = BTreeSet::from_iter(judge.running.keys().map(|it| self.first_on_machine(it)));
         let shares_name = machines.len() < judge.running.len()
             || self.predecessors.values().any(|it| judge.running.contains_key(it));
