@@ -6,18 +6,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use raft::{ChangeError, Metrics, Raft, ReadError, TransferError, WeakRaft};
+use raft::{ChangeError, Executor, Metrics, Raft, ReadError, TransferError, WeakRaft};
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Time};
 
 use crate::driver::{Leadership, LeadershipSource};
 use crate::model::{Capabilities, ClusterError, ClusterView, Latency, ServerStats};
-use crate::ports::Cluster;
+use crate::ports::{Cluster, Host};
+
+/// *Requires feature `raft`.*
+impl Host for Executor {
+    fn now(&self) -> Time {
+        self.clock().now()
+    }
+
+    fn record(&self, report: &mut dyn FnMut()) {
+        Self::record(self, report);
+    }
+}
 
 /// *Requires feature `raft`.*
 #[async_trait]
 impl Cluster for Raft {
     fn capabilities(&self) -> Capabilities {
         Capabilities { atomic: true, ..Capabilities::default() }
+    }
+
+    fn host(&self) -> Option<Arc<dyn Host>> {
+        Some(Arc::new(self.executor().clone()))
     }
 
     fn weak(&self) -> Option<Arc<dyn Cluster>> {
@@ -129,6 +144,10 @@ impl Cluster for WeakRaft {
 
     fn heartbeat_interval(&self) -> Option<Duration> {
         self.upgrade()?.heartbeat_interval()
+    }
+
+    fn host(&self) -> Option<Arc<dyn Host>> {
+        self.upgrade()?.host()
     }
 
     async fn caught_up(&self) -> Result<(), ClusterError> {

@@ -186,6 +186,8 @@ pub mod promoter;
 
 pub mod core;
 mod ports;
+#[cfg(feature = "tokio")]
+pub mod telemetry;
 
 #[cfg(feature = "raft")]
 mod adapters;
@@ -202,9 +204,9 @@ pub use compat::deprecated::root::*;
 pub use driver::{
     Autopilot, Builder, Leadership, LeadershipSource, Status, Supervisor, WatchedLeadership, supervise,
 };
-// Shared with `promoter-plugins`; not part of the API.
 #[cfg(feature = "raft")]
-pub use managed::{ClusterHealth, ManagedRaft};
+pub use managed::{ClusterHealth, ManagedBuilder, ManagedRaft};
+// Shared with `promoter-plugins`; not part of the API.
 #[doc(hidden)]
 pub use model::duration_text;
 pub use model::{
@@ -212,7 +214,7 @@ pub use model::{
     NodeStatus, Overrides, PruneReport, Reason, RequestError, ServerHealth, ServerState, Severity, State,
     Step,
 };
-pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
+pub use ports::{ApplicationError, ApplicationIntegration, Cluster, Host};
 #[doc(inline)]
 pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, StablePromoter};
 #[cfg(feature = "raft")]

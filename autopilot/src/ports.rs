@@ -9,13 +9,23 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId};
+use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Time};
 
 use crate::model::{
     Capabilities, CapacityConfig, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency,
     Ledger, Links, MemberReport, NodeStatus, ServerStats, State, Witnesses,
 };
 use crate::promoter::Promoter;
+
+/// What autopilot shares with an engine in the same process. It must not keep the engine running.
+/// *For authors of engines.*
+pub trait Host: Send + Sync + 'static {
+    /// Returns the time on the engine's clock.
+    fn now(&self) -> Time;
+
+    /// Calls `report` so that its uses of the `metrics` macros go where the engine's do.
+    fn record(&self, report: &mut dyn FnMut());
+}
 
 /// The engine of this server: the Raft implementation that autopilot manages.
 /// *For authors of engines.*
@@ -107,6 +117,12 @@ pub trait Cluster: Send + Sync + 'static {
     /// Returns how often the leader sends heartbeats. Called in each round, to report a `last_contact_threshold` that is too
     /// short for them. Default: unknown.
     fn heartbeat_interval(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns the engine's clock and its place for metrics, for autopilot to use too. Default: `None`, for the system's
+    /// clock and the global recorder.
+    fn host(&self) -> Option<Arc<dyn Host>> {
         None
     }
 
@@ -401,6 +417,10 @@ impl<T: Cluster + ?Sized> Cluster for Arc<T> {
 
     fn heartbeat_interval(&self) -> Option<Duration> {
         (**self).heartbeat_interval()
+    }
+
+    fn host(&self) -> Option<Arc<dyn Host>> {
+        (**self).host()
     }
 
     async fn finish_joint_change(&self) -> Result<(), ClusterError> {

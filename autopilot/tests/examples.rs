@@ -67,6 +67,20 @@ fn library_guide_quotes_the_server() {
     assert_quotes(guide, "Run it as three processes", include_str!("../examples/follow_leadership.rs"));
 }
 
+#[test]
+fn own_server_guide_quotes_its_example() {
+    let guide = include_str!("../../docs/guides/own-server.md");
+    for (heading, file) in [
+        ("Share your port", include_str!("../examples/own-server/src/upgrade.rs")),
+        ("Await in `apply`", include_str!("../examples/own-server/src/store.rs")),
+        ("Let clients retry", include_str!("../examples/own-server/src/api.rs")),
+        ("Start and stop", include_str!("../examples/own-server/src/main.rs")),
+        ("Test on a paused clock", include_str!("../examples/own-server/tests/main.rs")),
+    ] {
+        assert_quotes(guide, heading, file);
+    }
+}
+
 /// A doctest would not run a `#[test]` function, so the guide's promoter and its test are repeated below.
 #[test]
 fn library_guide_quotes_the_promoter_and_its_test() {

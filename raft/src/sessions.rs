@@ -14,12 +14,15 @@
 //! each client sends a random nonce with every request; if it does not match, the session has expired.
 //!
 //! ```text
-//! extensions   "RSx1" kind:u8 session:u64le nonce:u64le number:u64le rest…   kind 0 opens a session, 1 is a request
-//! response     status:u8 …        0 done, then the response; 1 opened, then the id u64le; 2 expired; 3 superseded;
+//! extensions   "RSx1" kind:u8 session:u64le nonce:u64le number:u64le rest…   kind 0 opens a session, 1 is a request, 2 closes it
+//! response     status:u8 …        0 done, then the response; 1 opened, then the id u64le; 2 expired or closed; 3 superseded;
 //!                                 4 done before, the response was too large to cache; 5 malformed
 //! snapshot     "RSs1" count:u32le, the sessions, then the inner state
+//! token        "s1-" id "-" nonce "-" the next number, each in hexadecimal
 //! session      id, nonce, number, last_used: u64le, cached:u8, length:u32le, response
 //! ```
+//!
+//! **Clients in another process** keep the session as a token: see [`Session`].
 //!
 //! **Limits.** At most [`SessionLimits::sessions_max`] sessions are kept; opening another evicts the least
 //! recently used one. Eviction depends only on the log, so it is the same on every server. A request of an
@@ -75,6 +78,7 @@ impl Default for SessionLimits {
 enum Header {
     Open { nonce: u64 },
     Request { session: u64, nonce: u64, number: u64 },
+    Close { session: u64, nonce: u64 },
 }
 
 impl Header {
@@ -83,6 +87,7 @@ impl Header {
         let (kind, numbers) = match self {
             Self::Open { nonce } => (0, [0, nonce, 0]),
             Self::Request { session, nonce, number } => (1, [session, nonce, number]),
+            Self::Close { session, nonce } => (2, [session, nonce, 0]),
         };
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES);
         bytes.put_slice(HEADER_MAGIC);
@@ -105,6 +110,7 @@ impl Header {
             match rest[0] {
                 0 => Ok(Self::Open { nonce }),
                 1 => Ok(Self::Request { session, nonce, number }),
+                2 => Ok(Self::Close { session, nonce }),
                 _ => Err(()),
             }
         });
@@ -237,6 +243,14 @@ impl Table {
             self.touch(oldest);
         }
         self.insert(index, SessionState { nonce, last_used: index, ..SessionState::default() });
+    }
+
+    fn close(&mut self, id: u64, nonce: u64) {
+        if let Some(state) = self.sessions.get(&id).filter(|state| state.nonce == nonce) {
+            self.lru.remove(&(state.last_used, id));
+            self.sessions.remove(&id);
+            self.touch(id);
+        }
     }
 
     /// Returns the response to a request that must not be applied, or `None` to apply it.
@@ -388,6 +402,10 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
                     self.flush(&mut batch, &mut responses)?;
                     self.table.open(index, nonce, self.limits);
                     Reply::Opened(index)
+                }
+                Some(Ok(Header::Close { session, nonce })) => {
+                    self.table.close(session, nonce);
+                    Reply::Expired
                 }
                 Some(Ok(Header::Request { session, nonce, number })) => {
                     // A duplicate needs the response to a command that is not applied yet.

@@ -12,6 +12,10 @@
 
 use std::time::{Duration, Instant};
 
+/// The version of the facade in use. A recorder for another version receives nothing; `metrics-exporter-prometheus` 0.18
+/// matches this one.
+pub use metrics;
+
 pub use crate::compat::deprecated::telemetry::*;
 
 /// How often saturation (the fraction of time that a loop is busy) is reported. Also the resolution of the metric for

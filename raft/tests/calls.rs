@@ -136,6 +136,34 @@ async fn repeated_session_request_does_not_deny_an_earlier_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn token_resumes_a_session_on_another_server_until_it_is_closed() {
+    let cluster = with_sessions().await;
+    let write = async |server: &str, token: &str, command: &'static str| {
+        let mut session: Session = token.parse()?;
+        let response = session.request(command).send_to_leader(&cluster[server].raft).await?.response;
+        Ok::<_, SessionError>((response, session.to_string()))
+    };
+    let token = Session::open_on_leader(&cluster["b"].raft).await.unwrap().to_string();
+    let (response, next) = write("b", &token, "first").await.unwrap();
+    assert_eq!(write("c", &token, "first").await, Ok((response, next.clone())));
+    let (_, last) = write("a", &next, "second").await.unwrap();
+    assert_eq!(cluster["a"].commands(), ["first", "second"]);
+
+    let session: Session = last.parse().unwrap();
+    cluster.network.isolate(address("c"));
+    assert!(matches!(session.close(&cluster["b"].raft).await, Err(SessionError::NotClosed(_))));
+    assert_eq!(write("c", &next, "second").await, Err(ProposeError::OutcomeUnknown.into()));
+    cluster.network.heal();
+    session.close(&cluster["b"].raft).await.unwrap();
+    assert_eq!(write("b", &last, "third").await, Err(SessionError::Expired));
+
+    for invalid in ["", "s1-1-2", "s1-1-2-0", "s1-1-2-3-4", "s2-1-2-3", "s1-1-2-ffffffffffffffff"] {
+        assert_eq!(invalid.parse::<Session>().unwrap_err(), SessionError::InvalidToken, "{invalid}");
+    }
+    assert_eq!("s1-a-b-c".parse::<Session>().unwrap().to_string(), "s1-a-b-c");
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_response_is_repeated_only_in_a_session() {
     let cluster = with_sessions().await;
     let follower = &cluster["b"].raft;

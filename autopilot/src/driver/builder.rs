@@ -15,12 +15,13 @@ use super::calls::intervals::Intervals;
 use super::handle::autopilot::{Autopilot, Shared};
 use super::serve::launch;
 use super::state::context::Context;
-use super::state::publisher::Published;
+use super::state::publisher::{Published, Publisher};
 use super::task::Task;
 use crate::compat::modes as implied;
 use crate::model::{Actor, ChosenModes, HealthRules, VoterFloor};
-use crate::ports::{ApplicationIntegration, Cluster};
+use crate::ports::{ApplicationIntegration, Cluster, Host};
 use crate::promoter::{Promoter, StablePromoter};
+use crate::telemetry::Telemetry;
 
 /// The capacity of the request queue. Only operators and joining servers send requests, so few are ever pending.
 const COMMANDS_MAX: usize = 64;
@@ -43,6 +44,8 @@ pub struct Builder {
     /// Whether `supervise` starts a new run for each term.
     pub(super) is_supervised: bool,
     clock: Clock,
+    host: Option<Arc<dyn Host>>,
+    has_telemetry: bool,
     /// Admits one call of each kind into user code at a time. Shared between runs, because a call that blocks its
     /// thread outlives the run that made it.
     slots: Arc<CallSlots>,
@@ -75,7 +78,11 @@ impl Autopilot {
 
 impl Builder {
     fn new(cluster: Arc<dyn Cluster>, application: Arc<dyn ApplicationIntegration>) -> Self {
+        let host = cluster.host();
         Self {
+            clock: host.clone().map_or_else(Clock::system, |host| Clock::new(move || host.now())),
+            host,
+            has_telemetry: true,
             cluster: cluster.weak().unwrap_or(cluster),
             application,
             promoter: Arc::new(StablePromoter),
@@ -86,7 +93,6 @@ impl Builder {
             modes: ChosenModes::default(),
             fast_repair: None,
             is_supervised: false,
-            clock: Clock::system(),
             slots: Arc::default(),
             last_run: Arc::default(),
         }
@@ -176,14 +182,21 @@ impl Builder {
         self
     }
 
-    /// Sets the clock that all rules use. Default: [`Clock::system`], which keeps running while the machine is
-    /// suspended. After a clock jump, no server is demoted or removed for the time set in `health.suspension`.
+    /// Sets the clock that all rules use. Default: that of a `raft::Raft`, or else [`Clock::system`], which keeps
+    /// running while the machine is suspended. After a clock jump, no server is demoted or removed for the time set in `health.suspension`.
     ///
-    /// Intervals and timeouts always use the runtime's timers, so a test with paused time should pass
-    /// [`runtime_clock`](crate::testing::runtime_clock).
+    /// Intervals and timeouts always use the runtime's timers, so a test with paused time on another engine should
+    /// pass [`runtime_clock`](crate::testing::runtime_clock).
     #[must_use]
     pub fn clock(mut self, clock: Clock) -> Self {
         self.clock = clock;
+        self
+    }
+
+    /// Sets whether autopilot reports its [metrics](crate::telemetry). Default: true. Turn that off if you report them yourself.
+    #[must_use]
+    pub const fn telemetry(mut self, enabled: bool) -> Self {
+        self.has_telemetry = enabled;
         self
     }
 
@@ -248,7 +261,9 @@ impl Builder {
             incarnation: None,
         };
         *last_run = Some(autopilot.clone());
-        launch(Task::new(Context::new(external, shared, published), request_rx)).await;
+        let telemetry = self.has_telemetry.then(|| Telemetry::new(self.host.clone()));
+        let publisher = Publisher::new(shared.clone(), published, telemetry);
+        launch(Task::new(Context::new(external, shared, publisher), request_rx)).await;
         autopilot
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior};
+use tracing::Instrument;
 
 use super::task::Task;
 use crate::core::Trigger;
@@ -26,7 +27,7 @@ pub(super) async fn launch(task: Task) {
 /// Not async, or the task would be compiled again in each crate that starts it.
 fn spawn(task: Task) -> oneshot::Receiver<()> {
     let (ready, first_state) = oneshot::channel();
-    tokio::spawn(run_until_stopped(task, ready));
+    tokio::spawn(run_until_stopped(task, ready).in_current_span());
     first_state
 }
 

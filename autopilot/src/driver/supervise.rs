@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 use super::builder::Builder;
 use super::handle::autopilot::Autopilot;
@@ -129,7 +130,7 @@ const RESTART_MAX: Duration = Duration::from_secs(60);
 ///
 /// If the source ends or panics, autopilot and the supervisor stop. A run that panics is restarted after one
 /// second, with exponential backoff up to one minute within a term. A run stopped through its own handle stays
-/// stopped until the next term.
+/// stopped until the next term. Every run logs in the `tracing` span that is current now.
 ///
 /// # Panics
 /// Outside a tokio runtime with time enabled.
@@ -138,23 +139,29 @@ pub fn supervise(source: impl LeadershipSource, mut builder: Builder) -> Supervi
     let cancel = CancellationToken::new();
     let (current_tx, current) = watch::channel(None);
     let supervisor = Supervisor { cancel: cancel.clone(), current };
-    tokio::spawn(async move {
-        let mut task =
-            SupervisorTask { builder, current: current_tx, term: None, running: None, restart: None };
-        task.run(source, &cancel).await;
-        task.stop().await;
-    });
+    tokio::spawn(
+        async move {
+            let mut task =
+                SupervisorTask { builder, current: current_tx, term: None, running: None, restart: None };
+            task.run(source, &cancel).await;
+            task.stop().await;
+        }
+        .in_current_span(),
+    );
     supervisor
 }
 
 /// Reads the source in a separate task, to contain its panics.
 fn spawn_reader(mut source: impl LeadershipSource) -> (watch::Receiver<Leadership>, AbortOnDropHandle<()>) {
     let (sender, leadership) = watch::channel(Leadership::Follower);
-    let reader = tokio::spawn(async move {
-        while let Some(change) = source.next().await {
-            sender.send_replace(change);
+    let reader = tokio::spawn(
+        async move {
+            while let Some(change) = source.next().await {
+                sender.send_replace(change);
+            }
         }
-    });
+        .in_current_span(),
+    );
     (leadership, AbortOnDropHandle::new(reader))
 }
 

@@ -10,19 +10,17 @@ use raft::{
 };
 use raft_types::{Configuration, Server, ServerAddress, ServerId};
 use tokio::time::{Instant, timeout};
+use tracing::{Instrument, Span};
 
 use super::error::ManagedError;
 use super::joining::Joining;
-use super::protocol::{ClusterHealth, DIRECT_SERVICE, Departed, Request, SERVICE, Tags};
+use super::protocol::{ClusterHealth, DIRECT_SERVICE, Departed, Request, SERVICE};
 use super::requests::{Retries, ToLeader};
 use super::{direct, founding, reports, service};
-use crate::driver::{Autopilot, Builder, Supervisor, supervise};
+use crate::driver::{Builder, Supervisor, supervise};
 use crate::model::{AddServerOutcome, LeaveResponse, PruneReport};
-use crate::promoter::Promoter;
-use crate::raft_application::{RaftApplication, ReplicatedLedger};
+use crate::raft_application::ReplicatedLedger;
 
-/// After how much silence a member counts as failed.
-const DEAD_AFTER: Duration = Duration::from_secs(5);
 /// How long a server that stops waits for its own pending calls.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A health check must end soon, but outlast an ordinary election.
@@ -82,6 +80,8 @@ pub struct ManagedRaft {
     supervisor: Supervisor,
     joining: Arc<Joining>,
     departure: Arc<Departure>,
+    /// The span that was current at the start.
+    span: Span,
 }
 
 /// What the leader has approved, for calls of `stop` and `leave` that run at the same time.
@@ -92,30 +92,9 @@ struct Departure {
 }
 
 impl ManagedRaft {
-    /// Starts a Raft server from its parts, and runs autopilot whenever it leads. The state machine is wrapped in a
-    /// [`LedgerStateMachine`](crate::ledger::LedgerStateMachine), and a member counts as failed after 5 s of silence.
-    ///
-    /// A server with data resumes. An empty one waits for [`form_or_join`](Self::form_or_join), [`join`](Self::join) or
-    /// [`bootstrap`](Self::bootstrap).
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    ///
-    /// # Panics
-    /// As [`RaftBuilder::start`].
-    pub async fn start(parts: RaftBuilder, promoter: impl Promoter) -> Result<Self, StartError> {
-        let ledger = ReplicatedLedger::empty();
-        let parts = parts.wrap_state_machine(|inner| ledger.wrap(inner));
-        Self::start_with(parts, ledger.clone(), |raft| {
-            let application = RaftApplication::new(raft, DEAD_AFTER).ledger(ledger);
-            Autopilot::builder(raft.clone(), application).promoter(promoter)
-        })
-        .await
-    }
-
-    /// Like [`ManagedRaft::start`], with your own settings and order of wrappers. The state machine in `parts` must contain
+    /// Like [`ManagedRaft::builder`], with your own application and order of wrappers. The state machine in `parts` must contain
     /// the [`LedgerStateMachine`](crate::ledger::LedgerStateMachine) of `ledger`, and the application that `autopilot`
-    /// builds should get it through [`RaftApplication::ledger`].
+    /// builds should get it through [`RaftApplication::ledger`](crate::RaftApplication::ledger).
     ///
     /// # Errors
     /// See [`StartError`].
@@ -138,11 +117,13 @@ impl ManagedRaft {
         autopilot.collected = Some(collected);
         let supervisor = supervise(raft.leadership(), autopilot);
         let joining = Arc::new(Joining::new(ledger.clone()));
-        tokio::spawn(service::serve(requests, raft.downgrade(), supervisor.clone(), ledger));
-        tokio::spawn(direct::serve(questions, raft.downgrade(), joining.clone()));
-        tokio::spawn(reports::collect(raft.downgrade(), raft.leadership(), collector));
-        tokio::spawn(joining.clone().finish(raft.downgrade(), raft.status_changes()));
-        Ok(Self { raft, supervisor, joining, departure: Arc::default() })
+        tokio::spawn(
+            service::serve(requests, raft.downgrade(), supervisor.clone(), ledger).in_current_span(),
+        );
+        tokio::spawn(direct::serve(questions, raft.downgrade(), joining.clone()).in_current_span());
+        tokio::spawn(reports::collect(raft.downgrade(), raft.leadership(), collector).in_current_span());
+        tokio::spawn(joining.clone().finish(raft.downgrade(), raft.status_changes()).in_current_span());
+        Ok(Self { raft, supervisor, joining, departure: Arc::default(), span: Span::current() })
     }
 
     /// Like [`join`](Self::join), but the servers in this list, the *founders*, create their cluster if there is none. Call
@@ -167,8 +148,8 @@ impl ManagedRaft {
         )?;
         tokio::select! {
             biased;
-            result = self.joining.join(&self.raft, founders.values().cloned().collect(), owned(tags)) => result,
-            never = founding::run(&self.raft, &self.joining, &founders) => match never {},
+            result = self.join(founders.values().cloned(), tags) => result,
+            never = founding::run(&self.raft, &self.joining, &founders).instrument(self.span.clone()) => match never {},
         }
     }
 
@@ -209,10 +190,14 @@ impl ManagedRaft {
         addresses: impl IntoIterator<Item = impl Into<ServerAddress>>,
         tags: &[(&str, &str)],
     ) -> Result<(), ManagedError> {
-        self.joining.join(&self.raft, addresses.into_iter().map(Into::into).collect(), owned(tags)).await
+        let tags = tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
+        self.joining
+            .join(&self.raft, addresses.into_iter().map(Into::into).collect(), tags)
+            .instrument(self.span.clone())
+            .await
     }
 
-    /// Adds another server on an operator's request, as [`Autopilot::add_server`] does. Unlike [`join`](Self::join), it lets
+    /// Adds another server on an operator's request, as [`Autopilot::add_server`](crate::Autopilot::add_server) does. Unlike [`join`](Self::join), it lets
     /// a server return that has left. A member with that address is evicted, but only once it has failed.
     ///
     /// # Errors
@@ -274,7 +259,7 @@ impl ManagedRaft {
         Ok(health)
     }
 
-    /// Has the leader call [`Autopilot::remove_dead_servers`], and returns its report.
+    /// Has the leader call [`Autopilot::remove_dead_servers`](crate::Autopilot::remove_dead_servers), and returns its report.
     ///
     /// # Errors
     /// See [`ManagedError`]. After an unknown outcome, the next report lacks the servers that were removed already.
@@ -283,7 +268,7 @@ impl ManagedRaft {
     }
 
     /// Stops this server for a restart, and returns when the process may exit. A leader first transfers leadership, and the
-    /// leader must [approve](Autopilot::safe_to_stop) the stop. The only voter needs no approval if no other member could
+    /// leader must [approve](crate::Autopilot::safe_to_stop) the stop. The only voter needs no approval if no other member could
     /// take its place, and neither does a server that has failed or has no data.
     ///
     /// After the approval, new calls fail as stopped, and pending ones get 5 s to finish.
@@ -305,7 +290,7 @@ impl ManagedRaft {
         Ok(())
     }
 
-    /// Removes this server from its cluster as [`Autopilot::leave`] does, stops it as `stop` does, and returns when the process may exit.
+    /// Removes this server from its cluster as [`Autopilot::leave`](crate::Autopilot::leave) does, stops it as `stop` does, and returns when the process may exit.
     /// The result is [`LeaveResponse::Left`], or [`LeaveResponse::Last`] if it stays the only member.
     ///
     /// # Errors
@@ -339,7 +324,7 @@ impl ManagedRaft {
         &self.raft
     }
 
-    /// Returns the supervisor, which has the [`Autopilot`] handle while this server leads.
+    /// Returns the supervisor, which has the [`Autopilot`](crate::Autopilot) handle while this server leads.
     #[must_use]
     pub const fn supervisor(&self) -> &Supervisor {
         &self.supervisor
@@ -360,8 +345,4 @@ impl ManagedRaft {
         });
         let _ = shutdown.await;
     }
-}
-
-fn owned(tags: &[(&str, &str)]) -> Tags {
-    tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()
 }

@@ -7,6 +7,7 @@
     reason = "a driver: it starts tasks, and reads the clock to bound retries"
 )]
 
+mod builder;
 mod direct;
 mod error;
 mod founding;
@@ -17,6 +18,7 @@ mod reports;
 mod requests;
 mod service;
 
+pub use self::builder::ManagedBuilder;
 pub use self::error::ManagedError;
 pub use self::handle::ManagedRaft;
 pub use self::protocol::ClusterHealth;

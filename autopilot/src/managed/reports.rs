@@ -21,7 +21,9 @@ use super::requests::{Unanswered, ask};
 use crate::model::MemberReport;
 use crate::model::duration_text::short;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause between polls doubles from the first value to the second, because a new leader has no reports yet.
+const PAUSE_MIN: Duration = Duration::from_millis(125);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Raft's own checks judge a member that has been silent for longer, and an older call to the leader says nothing.
 const RECENT: Duration = Duration::from_secs(5);
 
@@ -93,7 +95,7 @@ pub(super) async fn collect(
 type Responses = BTreeMap<ServerId, (LogIndex, Option<Condition>)>;
 
 async fn poll(raft: &WeakRaft, reports: &watch::Sender<BTreeMap<ServerId, MemberReport>>) {
-    let mut responses = Responses::new();
+    let (mut responses, mut pause) = (Responses::new(), PAUSE_MIN);
     while let Some(raft) = raft.upgrade() {
         let metrics = raft.current_metrics();
         let start_index = |id: &ServerId| match id == raft.id() {
@@ -131,7 +133,8 @@ async fn poll(raft: &WeakRaft, reports: &watch::Sender<BTreeMap<ServerId, Member
             }
         }
         reports.send_replace(member_reports(&leader, &responses));
-        sleep(POLL_INTERVAL).await;
+        sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 

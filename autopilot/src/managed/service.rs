@@ -5,6 +5,7 @@ use raft::{Call, Calls, Raft, WeakRaft};
 use raft_types::{LogIndex, Server, ServerAddress, ServerId};
 use serde::Serialize;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::protocol::{ClusterHealth, Departed, Failure, Question, Request, Tags, UNSUPPORTED};
 use super::requests::ask;
@@ -55,7 +56,9 @@ pub(super) async fn serve(
             continue;
         }
         let autopilot = autopilot.acting_as(Actor::named(format!("the application on {caller}")));
-        let task = running.spawn(Leader { raft, autopilot, ledger: ledger.clone() }.handle(call, request));
+        let task = running.spawn(
+            Leader { raft, autopilot, ledger: ledger.clone() }.handle(call, request).in_current_span(),
+        );
         if is_join {
             joining.push((task.id(), caller));
         }

@@ -1,5 +1,6 @@
 //! `ManagedRaft` on real Raft servers, at default settings.
 
+mod embedding;
 mod founding;
 mod health;
 mod joining;
@@ -13,7 +14,6 @@ use std::time::Duration;
 use autopilot::error::ManagedError;
 use autopilot::ledger::{LedgerStateMachine, ReplicatedLedger};
 use autopilot::overrides::LeaveResponse;
-use autopilot::testing::runtime_clock;
 use autopilot::{Autopilot, ManagedRaft, RaftApplication, State};
 use parking_lot::Mutex;
 use raft::storage::{MemoryLog, MemorySnapshots};
@@ -70,7 +70,7 @@ impl Machines {
         self.ledgers.insert(id.to_owned(), ledger.clone());
         let start = ManagedRaft::start_with(self.parts(id, address, machine), ledger.clone(), |raft| {
             let application = RaftApplication::new(raft, Duration::from_secs(5)).ledger(ledger);
-            Autopilot::builder(raft.clone(), application).clock(runtime_clock())
+            Autopilot::builder(raft.clone(), application)
         });
         start.await.unwrap()
     }

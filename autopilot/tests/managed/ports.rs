@@ -20,6 +20,7 @@ pub(super) struct Ports(Arc<Mutex<BTreeMap<String, Port>>>);
 struct Port {
     backlog: Option<mpsc::UnboundedSender<DuplexStream>>,
     is_closed: bool,
+    error: Option<fn() -> io::Error>,
     /// If this is a name: the addresses to which it leads in turn.
     aliases: Vec<String>,
     connections: JoinSet<()>,
@@ -36,6 +37,10 @@ impl Ports {
     pub(super) fn add_name(&self, name: &str, addresses: &[&str]) {
         self.0.lock().entry(name.to_owned()).or_default().aliases =
             addresses.iter().map(|it| (*it).to_owned()).collect();
+    }
+
+    pub(super) fn fail_with(&self, address: &str, error: fn() -> io::Error) {
+        self.0.lock().entry(address.to_owned()).or_default().error = Some(error);
     }
 
     pub(super) fn set_closed(&self, address: &str, is_closed: bool) {
@@ -86,7 +91,9 @@ impl StreamLayer for Layer {
                 port.connections.spawn(async move { drop(copy_bidirectional(&mut near, &mut far).await) });
                 opened(dialled)
             }
-            _ => Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) }),
+            _ => Box::pin(std::future::ready(Err(port
+                .error
+                .map_or(io::ErrorKind::ConnectionRefused.into(), |it| it())))),
         }
     }
 

@@ -174,6 +174,8 @@ impl RaftBuilder {
     /// Loads the persisted state, restores the state machine from the newest snapshot if necessary, and
     /// starts the server. A server that was never bootstrapped or joined waits to hear from a leader.
     ///
+    /// Its tasks and threads inherit the current `tracing` span, so start it in one that names the server.
+    ///
     /// # Errors
     /// See [`StartError`]. If the future is dropped, loading may continue in the background; the stores are
     /// in use until it finishes.
@@ -215,7 +217,7 @@ impl RaftBuilder {
             let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config, cache_bytes);
             (log_store, state_machine, resumed)
         };
-        self.executor.with_local_recorder(async { telemetry::register() }).await;
+        self.executor.record(telemetry::register);
         let (log_store, state_machine, resumed) =
             self.executor.run(async move { read() }).await.expect("reading the disk does not panic");
 
@@ -266,7 +268,7 @@ impl RaftBuilder {
         let weak_transport = Arc::downgrade(&transport);
         drop(transport);
         let (signal, actor_stop) = (StopSignal(stopped_sender), stop.clone());
-        tokio::spawn(self.executor.with_local_recorder(async move {
+        tokio::spawn(self.executor.observed(async move {
             let _signal = signal;
             actor.run(effects, commands_receiver, inbox_receiver, actor_stop).await;
         }));
@@ -278,14 +280,14 @@ impl RaftBuilder {
             call_handler,
             call_timeout: self.call_timeout,
             call_bytes: Semaphore::new(WAITING_BYTES_MAX),
-            outstanding: Outstanding::default(),
+            outstanding: Outstanding::new(),
             apply_stall_limit: self.config.apply_stall_limit,
             commands,
             batch_permits: Arc::new(Semaphore::new(self.config.proposal_queue)),
             batch_max: self.config.proposal_queue,
             chunk_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
             chosen_schedule: self.snapshot_schedule,
-            clock,
+            executor: self.executor,
             views,
             stop,
             stopped,

@@ -15,6 +15,7 @@ use raft_types::{Clock, Time};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 
 use crate::storage::StorageError;
 
@@ -90,23 +91,30 @@ impl Executor {
         self
     }
 
-    /// Wraps a future so that its metrics go to this server's recorder.
-    pub(super) fn with_local_recorder<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        let recorder = self.recorder.clone();
-        let mut work = Box::pin(work);
-        poll_fn(move |context| match &recorder {
-            Some(recorder) => metrics::with_local_recorder(&**recorder, || work.as_mut().poll(context)),
-            None => work.as_mut().poll(context),
-        })
+    /// Runs a function whose uses of the `metrics` macros go where this server's own do.
+    pub fn record<T>(&self, report: impl FnOnce() -> T) -> T {
+        match &self.recorder {
+            Some(recorder) => metrics::with_local_recorder(&**recorder, report),
+            None => report(),
+        }
     }
 
-    pub(super) const fn clock(&self) -> &Clock {
+    /// Wraps a future so that its metrics go to this server's recorder, and its log events to the current span.
+    pub(super) fn observed<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        let executor = self.clone();
+        let mut work = Box::pin(work.in_current_span());
+        poll_fn(move |context| executor.record(|| work.as_mut().poll(context)))
+    }
+
+    /// Returns the clock.
+    #[must_use]
+    pub const fn clock(&self) -> &Clock {
         &self.clock
     }
 
     /// Starts long-running work. Fails if no thread can be spawned.
     fn start(&self, name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-        let work = self.with_local_recorder(work);
+        let work = self.observed(work);
         match &self.kind {
             Kind::Threads => {
                 thread::Builder::new().name(name.to_owned()).spawn(move || block_on(work)).map(drop)
@@ -123,7 +131,7 @@ impl Executor {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        let work = self.with_local_recorder(work);
+        let work = self.observed(work);
         match &self.kind {
             Kind::Threads => tokio::task::spawn_blocking(move || block_on(work)),
             Kind::Tasks(_) => tokio::spawn(work),

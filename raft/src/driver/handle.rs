@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use raft_types::{Clock, Configuration, EntryId, LogIndex, ServerAddress, ServerId, Time};
+use raft_types::{Configuration, EntryId, LogIndex, ServerAddress, ServerId, Time};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::calls::outstanding::Outstanding;
+use super::executor::Executor;
 use super::metrics::{LeadershipWatch, Metrics};
 use super::observe::observers::{Observation, Observer};
 use super::observe::views::Views;
@@ -88,7 +89,7 @@ pub(super) struct Inner {
     /// The maximum number of bytes that `propose_all` appends at once.
     pub(super) chunk_bytes: usize,
     pub(super) chosen_schedule: Option<SnapshotSchedule>,
-    pub(super) clock: Clock,
+    pub(super) executor: Executor,
     pub(super) views: Views,
     pub(super) stop: CancellationToken,
     pub(super) stopped: watch::Receiver<bool>,
@@ -256,10 +257,16 @@ impl Raft {
         open.unwrap_or_else(|error| Err(failed(error.into())))
     }
 
+    /// Returns the executor, which has this server's clock and its recorder for metrics.
+    #[must_use]
+    pub fn executor(&self) -> &Executor {
+        &self.inner.executor
+    }
+
     /// Returns the current time of this server's clock, which the times in its [`Metrics`] also use.
     #[must_use]
     pub fn now(&self) -> Time {
-        self.inner.clock.now()
+        self.inner.executor.clock().now()
     }
 
     /// Watches this server's state. Updates are at least 20 ms apart, except that changes of role, leader and

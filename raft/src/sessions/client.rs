@@ -1,5 +1,7 @@
 //! The client's side of a session.
 
+use std::fmt;
+use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -8,11 +10,14 @@ use rand::RngExt;
 use thiserror::Error;
 
 use super::{Header, Reply};
+use crate::core::Peer;
 use crate::driver::{Applied, Raft};
-use crate::error::ProposeError;
+use crate::error::{CallError, ProposeError};
 
 /// How often a command is sent to the leader while its outcome is unknown.
 const ATTEMPTS_MAX: usize = 4;
+/// No session reaches this number, and none overflows from it.
+const NUMBER_MAX: u64 = u64::MAX / 2;
 
 /// Why a session request failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -21,7 +26,7 @@ pub enum SessionError {
     /// The proposal failed. Retry the same request on the leader: it is applied at most once.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The session was evicted because too many others were opened, or a recovery or restore reverted the
+    /// The session was closed, or evicted because too many others were opened, or a recovery or restore reverted the
     /// state to before it existed. This attempt was not applied; an earlier one with an unknown outcome may
     /// have been.
     #[error("the session has expired")]
@@ -37,6 +42,12 @@ pub enum SessionError {
     /// been applied**.
     #[error("the cluster's state machine does not support sessions; the command may have been applied")]
     NoSessions,
+    /// The text is not a session's token. Nothing was changed; a retry fails again.
+    #[error("not a session token")]
+    InvalidToken,
+    /// A member has not shown that it can close sessions. Nothing was changed, and the session is evicted in time.
+    #[error("the session stays open, because every member must respond and run release 0.1.6 or later: {0}")]
+    NotClosed(CallError),
 }
 
 /// The response to a session request.
@@ -49,12 +60,48 @@ pub struct SessionResponse {
 }
 
 /// A client of a cluster whose state machine is a [`super::SessionStateMachine`]; not tied to a server.
+///
+/// `to_string` stores it as a *token*, and `parse` resumes it, on any server. So a client in another process can hold the
+/// session. It sends its token with each command, and gets the next one with the response. To retry, it sends the same
+/// command with the same token.
+///
+/// ```
+/// use raft::sessions::{Session, SessionError};
+///
+/// async fn handle(raft: &raft::Raft, token: &str, command: Vec<u8>) -> Result<(raft::Bytes, String), SessionError> {
+///     let mut session: Session = token.parse()?;
+///     let response = session.request(command).send_to_leader(raft).await?.response;
+///     Ok((response, session.to_string()))
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Session {
     id: u64,
     /// A nonce that distinguishes it from a session with the same id before a recovery or in another cluster.
     nonce: u64,
     next: u64,
+    /// Whether it was resumed, so that another process may have sent the next request already.
+    may_be_retry: bool,
+}
+
+impl fmt::Display for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s1-{:x}-{:x}-{:x}", self.id, self.nonce, self.next)
+    }
+}
+
+impl FromStr for Session {
+    type Err = SessionError;
+
+    fn from_str(token: &str) -> Result<Self, SessionError> {
+        let parts = token.strip_prefix("s1-").ok_or(SessionError::InvalidToken)?.split('-');
+        match Vec::from_iter(parts.map(|part| u64::from_str_radix(part, 16).ok()))[..] {
+            [Some(id), Some(nonce), Some(next @ 1..=NUMBER_MAX)] => {
+                Ok(Self { id, nonce, next, may_be_retry: true })
+            }
+            _ => Err(SessionError::InvalidToken),
+        }
+    }
 }
 
 impl Session {
@@ -108,7 +155,7 @@ impl Session {
     /// [`SessionError::NoSessions`].
     pub fn opened(nonce: u64, response: &Bytes) -> Result<Self, SessionError> {
         match Reply::decode(response) {
-            Some(Reply::Opened(id)) => Ok(Self { id, nonce, next: 1 }),
+            Some(Reply::Opened(id)) => Ok(Self { id, nonce, next: 1, may_be_retry: false }),
             _ => Err(SessionError::NoSessions),
         }
     }
@@ -118,7 +165,33 @@ impl Session {
     pub fn request(&mut self, command: impl Into<Bytes>) -> SessionRequest<'_> {
         let number = self.next;
         self.next += 1;
-        SessionRequest { session: self, number, command: command.into(), attempts: Attempts::default() }
+        let attempts = Attempts(usize::from(std::mem::take(&mut self.may_be_retry)).into());
+        SessionRequest { session: self, number, command: command.into(), attempts }
+    }
+
+    /// Closes the session, on any server, so that it evicts no other. Its later requests fail as expired. A retry is safe.
+    ///
+    /// Release 0.1.5 would keep the session, so every member is asked first. Before you roll a server back to that release,
+    /// stop closing sessions and take a snapshot there.
+    ///
+    /// # Errors
+    /// See [`SessionError`]. Dropping the future may leave the session open.
+    pub async fn close(&self, raft: &Raft) -> Result<(), SessionError> {
+        let members = raft.configuration().configuration;
+        if members.is_empty() {
+            let cause = "this server does not know the members yet".to_owned();
+            return Err(SessionError::NotClosed(CallError::Unavailable { cause }));
+        }
+        for member in members.all_servers() {
+            let member = Peer { id: member.id.clone(), address: member.address.clone() };
+            raft.call_server(&member, "", "").await.map_err(SessionError::NotClosed)?;
+        }
+        let header = Header::Close { session: self.id, nonce: self.nonce }.encode();
+        let applied = propose_repeatedly(raft, Bytes::new(), header, &Attempts::default()).await?;
+        match Reply::decode(&applied.response) {
+            Some(Reply::Expired) => Ok(()),
+            _ => Err(SessionError::NoSessions),
+        }
     }
 }
 
@@ -156,7 +229,8 @@ impl SessionRequest<'_> {
         Ok(SessionResponse { id, response: Self::decode(&response)? })
     }
 
-    /// Returns whether any call of [`send`](Self::send) or [`send_to_leader`](Self::send_to_leader) may have applied it.
+    /// Returns whether any call of [`send`](Self::send) or [`send_to_leader`](Self::send_to_leader) may have applied it. That
+    /// is always so for the first request of a resumed session.
     #[must_use]
     pub fn may_be_applied(&self) -> bool {
         self.attempts.may_be_applied()

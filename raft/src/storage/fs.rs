@@ -373,7 +373,10 @@ impl FileSystem for StdFileSystem {
 
     fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
         // The work is optional, so it is skipped if no thread can be spawned.
-        let _ = std::thread::Builder::new().name("raft-disk-beside".to_owned()).spawn(work);
+        let span = tracing::Span::current();
+        let _ = std::thread::Builder::new()
+            .name("raft-disk-beside".to_owned())
+            .spawn(move || span.in_scope(work));
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn LockGuard>>> {

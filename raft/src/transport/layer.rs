@@ -39,9 +39,10 @@ pub struct ByteStream {
 }
 
 impl ByteStream {
-    /// Wraps a stream. Flushing the stream must send all written data.
-    pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Sync + 'static) -> Self {
-        let (read, write) = tokio::io::split(stream);
+    /// Wraps a stream. Flushing the stream must send all written data. For an HTTP upgrade in hyper, pass
+    /// `TokioIo::new(upgraded)`.
+    pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+        let (read, write) = tokio::io::split(Exclusive(Mutex::new(Box::pin(stream))));
         Self { read: Box::new(read), write: Box::new(write), authenticated: None }
     }
 
@@ -70,6 +71,39 @@ impl ByteStream {
 
     pub(super) fn into_split(self) -> (ReadHalf, WriteHalf) {
         (self.read, self.write)
+    }
+}
+
+/// Makes a stream `Sync`. Every use has it exclusively, so the mutex is never locked.
+struct Exclusive<S>(Mutex<Pin<Box<S>>>);
+
+impl<S> Exclusive<S> {
+    fn stream(&mut self) -> Pin<&mut S> {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut()
+    }
+}
+
+impl<S: AsyncRead> AsyncRead for Exclusive<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.stream().poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite> AsyncWrite for Exclusive<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.stream().poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_shutdown(cx)
     }
 }
 
@@ -143,7 +177,8 @@ pub trait StreamLayer: Send + Sync + 'static {
     fn bound_address(&self) -> SocketAddr;
 
     /// Accepts the next connection. Never called concurrently. Must be cancel safe: dropping the future must
-    /// not lose a connection. After `close` it may fail or never complete.
+    /// not lose a connection. After `close` it may fail or never complete. If no more connections
+    /// will come, stay pending.
     ///
     /// # Errors
     /// Accepting failed. The transport retries after a short delay.
@@ -152,9 +187,13 @@ pub trait StreamLayer: Send + Sync + 'static {
     /// Dials a server at the given address, including any handshake. The ID lets a layer verify the peer's
     /// identity. It is empty if this server knows only the address, as when it joins. That address is dialled again and
     /// again, so that each server behind a name gets a turn.
+    ///
+    /// To say that the other side has rejected this server, as with HTTP status 401, fail with the kind `PermissionDenied`
+    /// or `InvalidData`. A new server's call then fails at once if every address rejects it. Any other error is retried, and so
+    /// is a `PermissionDenied` from the operating system, which may stem from a firewall.
     fn dial(&self, to: &Peer) -> Handshake;
 
-    /// Stops listening immediately. Existing connections stay open.
+    /// Stops listening immediately. Existing connections stay open. A layer that shares its port may do nothing.
     fn close(&self);
 }
 

@@ -276,9 +276,10 @@ impl SendError {
     pub(crate) fn is_rejection(&self) -> bool {
         match self {
             Self::Refused(_) | Self::OtherCluster { .. } => true,
-            // This is how TLS reports a wrong certificate.
+            // See `StreamLayer::dial`. TLS reports a wrong certificate as invalid data.
             Self::Unreachable { source, .. } | Self::Broken(source) => {
                 source.kind() == io::ErrorKind::InvalidData
+                    || (source.kind() == io::ErrorKind::PermissionDenied && source.raw_os_error().is_none())
             }
             Self::QueueFull { .. } | Self::TimedOut => false,
         }

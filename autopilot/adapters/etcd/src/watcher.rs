@@ -237,7 +237,8 @@ impl Watcher {
             stored: None.into(),
             awaits_learner: false.into(),
         };
-        let builder = Autopilot::builder(Arc::clone(&self.cluster), application).intervals(intervals);
+        let builder =
+            Autopilot::builder(Arc::clone(&self.cluster), application).intervals(intervals).telemetry(false);
         let run = builder.promoter(Policy { voters, leaders }).reconciliation(is_active).start(term).await;
         self.run = Some((run.clone(), lease));
         self.runs.send_replace(Some(run.clone()));

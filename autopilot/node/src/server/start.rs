@@ -426,6 +426,8 @@ fn start_autopilot(
     };
     let builder = Autopilot::builder(raft.clone(), integration)
         .intervals(intervals)
+        // The operator API reports the same, under Consul's names.
+        .telemetry(false)
         .fallback_voter_floor(autopilot::config::VoterFloor::Three)
         .fast_repair(settings.fast_repair());
     let builder = settings.modes.health_rules.into_iter().fold(builder, autopilot::Builder::health_rules);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 /// Why a call did not return a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +82,7 @@ async fn poll_isolated<F>(future: F) -> Result<F::Output, JoinError>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let mut future = Box::pin(future);
+    let mut future = Box::pin(future.in_current_span());
     let wakeup = Arc::new(NotifyWaker(Notify::new()));
     loop {
         let waker = Waker::from(wakeup.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Term, Time};
 
-use super::publisher::{Published, Publisher};
+use super::publisher::Publisher;
 use super::records::RecentRounds;
 use crate::core::{Conditions, Run};
 use crate::driver::calls::external::ExternalCalls;
@@ -27,10 +27,10 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(external: ExternalCalls, shared: Arc<Shared>, published: Published) -> Self {
+    pub(crate) fn new(external: ExternalCalls, shared: Arc<Shared>, publisher: Publisher) -> Self {
         Self {
             run: new_run(&external, &shared),
-            publisher: Publisher::new(shared.clone(), published),
+            publisher,
             external,
             shared,
             overrides: Overrides::default(),

@@ -5,6 +5,7 @@
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 use super::context::Context;
 use crate::core::{Probe, Probing, Purpose};
@@ -25,7 +26,9 @@ impl Prober {
             return Ok(None);
         };
         self.periodic = None;
-        let write = Some(AbortOnDropHandle::new(tokio::spawn(cx.external.write_noop(probing.timeout))));
+        let write = Some(AbortOnDropHandle::new(tokio::spawn(
+            cx.external.write_noop(probing.timeout).in_current_span(),
+        )));
         Ok(Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write }))
     }
 

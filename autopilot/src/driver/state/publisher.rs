@@ -12,6 +12,7 @@ use crate::driver::handle::autopilot::{Shared, Status};
 use crate::model::{
     Actor, AuditEntry, Capacity, Event, EventKind, Finding, Overrides, Plan, Reason, State, Verdict,
 };
+use crate::telemetry::Telemetry;
 
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
@@ -65,17 +66,19 @@ pub(crate) struct Publisher {
     pub(crate) event_log: EventLog,
     /// The findings of the last round, without those about failed calls to the application.
     pub(crate) cluster_findings: Vec<Finding>,
+    telemetry: Option<Telemetry>,
     /// Whether the application has yet to be notified of the latest state.
     notify_pending: bool,
 }
 
 impl Publisher {
-    pub(crate) fn new(shared: Arc<Shared>, published: Published) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, published: Published, telemetry: Option<Telemetry>) -> Self {
         Self {
             shared,
             published,
             event_log: EventLog::default(),
             cluster_findings: Vec::new(),
+            telemetry,
             notify_pending: false,
         }
     }
@@ -83,6 +86,9 @@ impl Publisher {
     /// Publishes the result of a round, and returns the previous state.
     pub(crate) fn publish_round(&mut self, state: State, plan: Arc<Plan>) -> Arc<State> {
         self.notify_pending = true;
+        if let Some(telemetry) = &self.telemetry {
+            telemetry.report_state(Some(&state));
+        }
         // Publish the plan first, so that a subscriber to the state sees the matching plan.
         self.published.plan.send_replace(plan);
         self.published.state.send_replace(Arc::new(state))
@@ -131,6 +137,9 @@ impl Publisher {
     /// Clears the published state, and tells the application.
     pub(crate) async fn close(&mut self, external: &ExternalCalls) {
         self.published.clear();
+        if let Some(telemetry) = &self.telemetry {
+            telemetry.report_state(None);
+        }
         external.notify(Arc::default(), self.event_log.take_undelivered()).await;
     }
 
@@ -168,6 +177,9 @@ impl Publisher {
             tracing::warn!(%what, %server, by = %actor, %reason, "autopilot");
         } else {
             tracing::info!(%what, %server, by = %actor, %reason, "autopilot");
+        }
+        if let Some(telemetry) = &self.telemetry {
+            telemetry.count_event(&event);
         }
         self.event_log.push(&event);
         // Having no subscribers is not an error.

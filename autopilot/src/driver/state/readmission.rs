@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::context::Context;
 use crate::core::Run;
@@ -36,7 +37,7 @@ impl Readmission {
         let servers = cx.run.next_calls(&record.inputs.view.configuration, &cx.overrides, now);
         for (slot, server) in servers.into_iter().enumerate() {
             let call = cx.external.call_removed(slot, server.clone());
-            self.calls.spawn(async move { (server, call.await) });
+            self.calls.spawn(async move { (server, call.await) }.in_current_span());
         }
     }
 

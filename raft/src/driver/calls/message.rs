@@ -3,7 +3,7 @@
 //! ```text
 //! request    kind:u8 is_new:u8 cluster:u64le length:u32le head body
 //!            kind 0 asks who leads; 1 proposes the body, with the head as its extensions; 2 sends it to the service in the
-//!            head, on the leader; 3 does so on the receiver
+//!            head, on the leader; 3 does so on the receiver, which responds by itself if the head is empty
 //! response   0 term:u64le index:u64le data      the entry is zero for a service
 //!            1 JSON                             any other outcome
 //! ```

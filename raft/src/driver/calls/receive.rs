@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_types::EntryId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -12,7 +13,7 @@ use crate::core::{Peer, Role};
 use crate::driver::observe::watchers::MetricsSubscribers;
 use crate::driver::proposals::{check_size, queue_now};
 use crate::driver::queues::Command;
-use crate::driver::requests::replies::{ApplyReply, ProposalResult};
+use crate::driver::requests::replies::{Applied, ApplyReply, ProposalResult};
 use crate::driver::requests::waiters::Client;
 use crate::error::ProposeError;
 use crate::transport::CallResponse;
@@ -28,6 +29,7 @@ pub(in crate::driver) struct Receiver {
 }
 
 enum Started {
+    Ping,
     Proposal(oneshot::Receiver<ProposalResult>),
     Service(oneshot::Receiver<Response>),
 }
@@ -57,6 +59,8 @@ impl Receiver {
         let is_new = origin == Origin::NewServer
             && members.server(&from.id).is_none_or(|it| it.address != from.address);
         match request {
+            // Release 0.1.5 does not support this, so it shows that the receiver is newer.
+            Request::Direct { name, .. } if name.is_empty() => Ok(Started::Ping),
             Request::Direct { name, data } => self.submit(Scope::AnyServer, &name, from, is_new, data),
             _ if members.is_empty() => Err(Outcome::declined("it has not joined a cluster")),
             _ if metrics.role != Role::Leader => Err(redirect(metrics.leader.clone())),
@@ -97,6 +101,7 @@ impl Receiver {
 impl Started {
     async fn finish(self) -> Response {
         match self {
+            Self::Ping => Ok(Applied { id: EntryId::default(), response: Bytes::new() }),
             Self::Proposal(result) => {
                 result.await.unwrap_or(Err(ProposeError::OutcomeUnknown)).map_err(outcome_of)
             }

@@ -37,6 +37,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::{Instrument, Span};
 
 use self::lane::{Job, Lane, LaneKind, Target};
 use super::convert::Local;
@@ -187,9 +188,14 @@ struct Context {
     stop: CancellationToken,
     tasks: TaskTracker,
     runtime: Handle,
+    span: Span,
 }
 
 impl Context {
+    fn spawn(&self, task: impl Future<Output: Send> + Send + 'static) {
+        self.tasks.spawn_on(task.instrument(self.span.clone()), &self.runtime);
+    }
+
     /// Delivers an event to the inbox, waiting for capacity until shutdown. Returns false if it was not
     /// delivered. Cancel safe: if dropped before completion, nothing is delivered.
     async fn deliver(&self, incoming: Incoming) -> bool {
@@ -231,7 +237,7 @@ impl PeerConnections {
                 jobs,
                 stop.clone(),
             );
-            context.tasks.spawn_on(lane.run(), &context.runtime);
+            context.spawn(lane.run());
             sender
         };
         let (entries, control) = (lane(LaneKind::Entries), lane(LaneKind::Control));
@@ -327,7 +333,7 @@ fn fail(context: &Arc<Context>, to: ServerId, sequence: Sequence, reason: SendEr
     let failed = Incoming::SendFailed { to, sequence, reason };
     if let Err(mpsc::error::TrySendError::Full(failed)) = context.inbox.try_send(failed) {
         let waiting = Arc::clone(context);
-        context.tasks.spawn_on(async move { waiting.deliver(failed).await }, &context.runtime);
+        context.spawn(async move { waiting.deliver(failed).await });
     }
 }
 
@@ -348,8 +354,9 @@ impl Transport for TcpTransport {
             stop: self.stop.clone(),
             tasks: self.tasks.clone(),
             runtime: self.runtime.clone(),
+            span: Span::current(),
         });
-        self.tasks.spawn_on(server::accept(Arc::clone(&context)), &self.runtime);
+        context.spawn(server::accept(Arc::clone(&context)));
         state.context = Some(context);
     }
 
@@ -362,7 +369,7 @@ impl Transport for TcpTransport {
         let Some(context) = state.context.clone() else { return };
         if request == Request::IDENTIFY {
             let call = identify::run(Arc::clone(&context), to.clone(), sequence, expected_peer);
-            context.tasks.spawn_on(call, &context.runtime);
+            context.spawn(call);
             return;
         }
         let connections =
@@ -416,7 +423,7 @@ impl Transport for TcpTransport {
             stop,
             permit,
         };
-        context.tasks.spawn_on(transfer.run(Arc::clone(&context)), &context.runtime);
+        context.spawn(transfer.run(Arc::clone(&context)));
     }
 
     fn serve_calls(&self, handler: CallHandler) {
@@ -429,7 +436,7 @@ impl Transport for TcpTransport {
         call_queues.retain(|(_, queue)| !queue.is_closed());
         let position = call_queues.iter().position(|(peer, _)| peer == to).unwrap_or_else(|| {
             let (queue, receiver) = mpsc::channel(CALLS_MAX);
-            context.tasks.spawn_on(calls::run(Arc::clone(context), to.clone(), receiver), &context.runtime);
+            context.spawn(calls::run(Arc::clone(context), to.clone(), receiver));
             call_queues.push((to.clone(), queue));
             call_queues.len() - 1
         });

@@ -71,7 +71,7 @@ pub(super) async fn accept(context: Arc<Context>) {
         };
         let connection =
             Connection { context: Arc::clone(&context), from, slot, has_repeated: AtomicBool::new(false) };
-        context.tasks.spawn_on(connection.run(handshake), &context.runtime);
+        context.spawn(connection.run(handshake));
     }
 }
 
