@@ -15,6 +15,7 @@ use crate::ports::{Cluster, Host};
 
 /// *Requires feature `raft`.*
 impl Host for Executor {
+    #[allow(clippy::disallowed_methods, reason = "the driver reads its clock through this")]
     fn now(&self) -> Time {
         self.clock().now()
     }

@@ -231,10 +231,14 @@ impl StateMachine for ReentrantMachine {
 async fn reentrant_results(machine: ReentrantMachine, config: Config) -> CallResults {
     let raft = start_single(memory_builder("a", machine.clone()).config(config).seed(1)).await;
     assert!(machine.server.set((raft.clone(), Handle::current())).is_ok());
-    with_timeout("the reentrant command", raft.propose("reenter")).await.unwrap();
-    with_timeout("the next command", raft.propose("x"))
-        .await
-        .expect("the server should keep accepting commands");
+    let result = with_timeout("the reentrant command", raft.propose("reenter")).await;
+    assert_eq!(result.err(), machine.via_task.then_some(ProposeError::OutcomeUnknown));
+    // Commands fail until the stall has ended.
+    with_timeout("the next command", async {
+        while raft.propose("x").await == Err(ProposeError::OutcomeUnknown) {}
+    })
+    .await;
+    assert!(raft.current_metrics().ready, "the server should keep accepting commands");
     raft.shutdown().await;
     let results = machine.results.lock().unwrap().take();
     results.unwrap()

@@ -37,8 +37,8 @@ async fn l12_leader_serves_no_read_until_caught_up() {
     cluster.shutdown().await;
 }
 
-/// Only the leader's state machine hangs, so leadership moves to a follower, which serves. The stalled command still
-/// gets its response once it is applied.
+/// Only the leader's state machine hangs, so leadership moves to a follower, which serves. The caller of the stalled
+/// command stops waiting.
 #[tokio::test(start_paused = true)]
 async fn l12_hung_state_machine_transfers_leadership() {
     let config = Config::default();
@@ -67,8 +67,7 @@ async fn l12_hung_state_machine_transfers_leadership() {
     successor.raft.wait_until_ready().await;
     with_timeout("a read on the new leader", successor.raft.linearizable_read()).await.unwrap();
     assert_eq!(successor.commands(), ["slow"]);
-    assert!(!command.is_finished(), "the proposal returned before it was applied");
+    assert_eq!(with_timeout("the command", command).await.unwrap(), Err(raft::ProposeError::OutcomeUnknown));
     hangs.store(false, Ordering::SeqCst);
-    with_timeout("the command", command).await.unwrap().expect("the stalled command should succeed");
     cluster.shutdown().await;
 }

@@ -62,6 +62,7 @@ pub(super) async fn run(raft: &Raft, joining: &Joining, founders: &Founders) -> 
     impl Drop for Withdraw<'_> {
         fn drop(&mut self) {
             self.0.set_founders(None);
+            self.0.set_obstacle(None);
         }
     }
     let _withdraw = Withdraw(joining);
@@ -98,7 +99,7 @@ async fn attempt(raft: &Raft, joining: &Joining, founders: &Founders) {
             )));
         }
         Decision::Wait(missing) => {
-            joining.set_obstacle(Some(format!("a new cluster needs every founder: {missing}")))
+            joining.set_obstacle(Some(format!("a new cluster needs every founder: {missing}")));
         }
         Decision::Join => joining.set_obstacle(None),
     }

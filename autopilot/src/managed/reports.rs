@@ -153,7 +153,7 @@ fn member_reports(leader: &ServerId, responses: &Responses) -> BTreeMap<ServerId
         match condition.call {
             Some(LeaderCall::Failed) => _ = report.round_trips.insert(leader.clone(), None),
             Some(LeaderCall::Took(time)) if has_failed_call => {
-                _ = report.round_trips.insert(leader.clone(), Some(time))
+                report.round_trips.insert(leader.clone(), Some(time));
             }
             _ => {}
         }

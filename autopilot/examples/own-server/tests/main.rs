@@ -1,7 +1,5 @@
 //! Tests the service on a paused clock, and as processes behind nginx.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "one test waits for real processes")]
-
 mod processes;
 #[allow(dead_code, reason = "the test reads no value")]
 #[path = "../src/store.rs"]

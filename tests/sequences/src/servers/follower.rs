@@ -26,8 +26,8 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
         let founders = Vec::from_iter(voters.map(|it| (it.id.clone(), it.address.clone())));
         self.complete(async {
             let mut calls = JoinSet::new();
-            for server in self.running.values().cloned() {
-                let founders = founders.clone();
+            for server in self.running.values() {
+                let (server, founders) = (server.clone(), founders.clone());
                 calls.spawn(
                     async move { server.form_or_join(founders, &[]).await.expect("the server joins") },
                 );
