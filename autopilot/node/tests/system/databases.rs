@@ -269,6 +269,8 @@ async fn log_is_compacted_only_up_to_a_synced_commit() {
         cluster.crash(follower).await;
         drop(fault);
         cluster.restart(follower).await;
+        // An entry of the cluster's own may follow the checkpoint.
+        cluster.node(follower).raft().metrics().wait_for(|it| it.has_cluster_state).await.unwrap();
         assert_eq!(cluster.node(follower).try_read_stale(|view| view.rows.len()), Ok(expected));
         cluster.ready().await;
     }
