@@ -75,7 +75,7 @@ fn own_server_guide_quotes_its_example() {
         ("Await in `apply`", include_str!("../examples/own-server/src/store.rs")),
         ("Let clients retry", include_str!("../examples/own-server/src/api.rs")),
         ("Start and stop", include_str!("../examples/own-server/src/main.rs")),
-        ("Test on a paused clock", include_str!("../examples/own-server/tests/main.rs")),
+        ("Test on a paused clock", include_str!("../examples/own-server/tests/system/main.rs")),
     ] {
         assert_quotes(guide, heading, file);
     }

@@ -26,8 +26,8 @@ type Responses = BTreeMap<ServerId, Result<FounderStatus, Unanswered>>;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
-    /// A cluster exists.
-    Join,
+    /// This founder belongs to a cluster.
+    Join(ServerId),
     /// This founder creates one.
     Create(ServerId),
     /// With what is missing.
@@ -101,7 +101,12 @@ async fn attempt(raft: &Raft, joining: &Joining, founders: &Founders) {
         Decision::Wait(missing) => {
             joining.set_obstacle(Some(format!("a new cluster needs every founder: {missing}")));
         }
-        Decision::Join => joining.set_obstacle(None),
+        Decision::Join(member) if member == *raft.id() => joining.set_obstacle(None),
+        Decision::Join(member) => {
+            joining.set_obstacle(Some(format!(
+                "{member} belongs to a cluster, which needs a leader to admit this server"
+            )));
+        }
     }
 }
 
@@ -111,7 +116,7 @@ fn decide(founders: &Founders, responses: &Responses) -> Decision {
         missing.push(match &responses[id] {
             Err(cause) => cause.to_string(),
             Ok(it) if it.id != *id => format!("the server at {address} is {}, not {id}", it.id),
-            Ok(it) if it.has_cluster => return Decision::Join,
+            Ok(it) if it.has_cluster => return Decision::Join(id.clone()),
             Ok(it) if it.address != *address => {
                 format!("{id} advertises {}, but is listed with {address}", it.address)
             }

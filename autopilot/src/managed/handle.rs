@@ -9,7 +9,7 @@ use raft::{
     Applied, BootstrapError, CallError, ProposeError, Raft, RaftBuilder, ReadError, Service, StartError,
 };
 use raft_types::{Configuration, Server, ServerAddress, ServerId};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, Span};
 
 use super::error::ManagedError;
@@ -23,6 +23,7 @@ use crate::raft_application::ReplicatedLedger;
 
 /// How long a server that stops waits for its own pending calls.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const REJECTED_PAUSE: Duration = Duration::from_secs(1);
 /// A health check must end soon, but outlast an ordinary election.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -137,7 +138,8 @@ impl ManagedRaft {
     /// run. So keep the founders running, or change to `join` before they leave.
     ///
     /// # Errors
-    /// [`ManagedError::Refused`] if the list is empty, or repeats an id or an address. Otherwise as for `join`.
+    /// [`ManagedError::Refused`] if the list is empty, or repeats an id or an address. Otherwise as for `join`, except
+    /// that a founder keeps waiting while the others reject it.
     pub async fn form_or_join(
         &self,
         founders: impl IntoIterator<Item = (impl Into<ServerId>, impl Into<ServerAddress>)>,
@@ -146,9 +148,22 @@ impl ManagedRaft {
         let founders = founding::validate(
             founders.into_iter().map(|(id, address)| Server::voter(id, address)).collect(),
         )?;
+        let join = async {
+            loop {
+                match self.join(founders.values().cloned(), tags).await {
+                    // The others may be the ones with the wrong credentials, and will need this founder.
+                    Err(ManagedError::NoLeader(CallError::Rejected { .. }))
+                        if founders.contains_key(self.raft.id()) =>
+                    {
+                        sleep(REJECTED_PAUSE).await;
+                    }
+                    result => return result,
+                }
+            }
+        };
         tokio::select! {
             biased;
-            result = self.join(founders.values().cloned(), tags) => result,
+            result = join => result,
             never = founding::run(&self.raft, &self.joining, &founders).instrument(self.span.clone()) => match never {},
         }
     }
@@ -336,6 +351,7 @@ impl ManagedRaft {
 
     async fn shutdown(&self) {
         self.departure.approved.get_or_init(|| ());
+        self.joining.end();
         let (raft, supervisor) = (self.raft.clone(), self.supervisor.clone());
         // In a task, because a caller that gave up would leave a server that runs but refuses its calls.
         let shutdown = tokio::spawn(async move {

@@ -30,6 +30,8 @@ pub(super) struct Joining {
     has_work: Notify,
     /// A join would undo a leave. So `leave` cancels this token, and holds the lock to keep the joins from continuing.
     interrupt: tokio::sync::Mutex<CancellationToken>,
+    /// Cancelled when the server begins to stop, which would otherwise wait for a join.
+    ended: CancellationToken,
 }
 
 #[derive(Debug, Default)]
@@ -52,6 +54,7 @@ impl Joining {
             progress: Mutex::default(),
             has_work: Notify::new(),
             interrupt: tokio::sync::Mutex::default(),
+            ended: CancellationToken::new(),
         }
     }
 
@@ -92,12 +95,17 @@ impl Joining {
         interrupt
     }
 
-    /// Runs `work` unless it is suspended. Returns `None` if it was interrupted.
+    pub(super) fn end(&self) {
+        self.ended.cancel();
+    }
+
+    /// Runs `work` unless it is suspended or has ended. Returns `None` if it was interrupted.
     pub(super) async fn unless_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let interrupt = self.interrupt.lock().await.clone();
         tokio::select! {
             biased;
             () = interrupt.cancelled() => None,
+            () = self.ended.cancelled() => None,
             result = work => Some(result),
         }
     }
@@ -117,8 +125,13 @@ impl Joining {
             if let Some(result) = self.unless_suspended(self.request_join(raft, &tags)).await {
                 break result;
             }
+            if self.ended.is_cancelled() {
+                return Err(CallError::Stopped.into());
+            }
         };
-        self.set_obstacle(None);
+        if result.is_ok() {
+            self.set_obstacle(None);
+        }
         let mut progress = self.progress.lock();
         progress.awaits_configuration = result.is_ok() && !is_member(raft);
         progress.unstored_tags = (result != Ok(true)).then_some(tags);

@@ -46,7 +46,10 @@ impl Reporter {
         }
         let not_ready = self.overtaken.zip(raft.apply_stall_limit()).and_then(|((_, since), limit)| {
             let text = || {
-                format!("the state machine has applied nothing for over {}, while others have", short(limit))
+                format!(
+                    "for over {}, the state machine has not finished commands that others have applied",
+                    short(limit)
+                )
             };
             (now.since(since) >= limit).then(text)
         });

@@ -71,6 +71,18 @@ async fn wiped_founders_create_no_cluster_beside_one_that_has_data() {
     for server in [&wiped[0], &wiped[1], &n3] {
         form(server, &FOUNDERS);
     }
-    assert_waits(&wiped[0], "no leader is known").await;
+    assert_waits(&wiped[0], "n3 belongs to a cluster").await;
     assert!(!wiped[1].raft().has_state());
+}
+
+#[tokio::test(start_paused = true)]
+async fn founder_waits_while_the_others_reject_it() {
+    let (mut machines, ports) = Machines::with_ports();
+    let n1 = machines.start("n1").await;
+    ports.fail_with("n2", || std::io::Error::new(std::io::ErrorKind::PermissionDenied, "wrong secret"));
+    let call = form(&n1, &FOUNDERS[..2]);
+    assert_waits(&n1, "wrong secret").await;
+    let n2 = machines.start("n2").await;
+    form(&n2, &FOUNDERS[..2]);
+    timeout(Duration::from_secs(30), call).await.unwrap().unwrap().unwrap();
 }

@@ -64,3 +64,13 @@ async fn restart_ends_the_hold_of_a_leader_that_closed_its_port_first() {
     sleep_secs(15).await;
     n3.stop().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn stop_ends_a_waiting_join_instead_of_waiting_for_it() {
+    let server = Machines::default().start("n1").await;
+    let stop = async {
+        sleep_secs(1).await;
+        timeout(Duration::from_secs(1), server.stop()).await
+    };
+    assert_eq!(tokio::join!(server.join(["n2"], &[]), stop), (Err(CallError::Stopped.into()), Ok(Ok(()))));
+}

@@ -32,9 +32,14 @@ fn sample_of_the_histories_keeps_the_promises() {
 #[test]
 fn cluster_that_does_not_heal_breaks_a_promise() {
     let only = vec!["Crash".to_owned()];
-    for defect in [None, Some(Defect::NeverPromotes), Some(Defect::NeverReplaces)] {
+    for (defect, broken) in [
+        (None, None),
+        // It still asks for the demotion of the voter that it would have replaced.
+        (Some(Defect::NeverPromotes), Some("too few voters remain")),
+        (Some(Defect::NeverReplaces), Some("the best tolerance is not reached")),
+    ] {
         let summary = Search { only: only.clone(), defect, ..Search::all(1) }.run::<Model>().to_string();
-        assert_eq!(summary.contains("the best tolerance is not reached"), defect.is_some(), "{summary}");
+        assert_eq!(summary.split_once(" times: ").map(|it| it.1.trim()), broken, "{summary}");
     }
 }
 

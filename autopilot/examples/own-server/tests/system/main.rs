@@ -2,7 +2,7 @@
 
 mod processes;
 #[allow(dead_code, reason = "the test reads no value")]
-#[path = "../src/store.rs"]
+#[path = "../../src/store.rs"]
 mod store;
 
 use std::time::Duration;
