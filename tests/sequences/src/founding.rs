@@ -77,8 +77,9 @@ struct Founder {
     /// The server, and its call.
     running: Option<(ManagedRaft, JoinHandle<bool>)>,
     starts_at: Option<Instant>,
-    /// Whether it was wiped.
-    lacks_data: bool,
+    was_wiped: bool,
+    /// Whether it crashed before it had taken part in an election. Its vote then counts only once a leader has readmitted it.
+    missed_election: bool,
 }
 
 struct Formation {
@@ -158,19 +159,28 @@ impl Formation {
         has_returned && self.count(|it| it.has_cluster_state && it.configuration.voters_count() == 3) == 3
     }
 
+    /// Whether a lost disk may have left fewer than a quorum that can vote.
     fn has_lost_quorum(&self) -> bool {
-        self.founders.iter().filter(|it| it.lacks_data).count() > 1
+        self.wipes() > 0 && self.founders.iter().filter(|it| it.was_wiped || it.missed_election).count() > 1
+    }
+
+    fn wipes(&self) -> usize {
+        self.founders.iter().filter(|it| it.was_wiped).count()
     }
 
     async fn suffer(&mut self, Incident { founder, is_wipe, .. }: Incident) {
+        let is_written = self.has_reached(Moment::Written);
         let founder = &mut self.founders[founder];
         if let Some((server, call)) = founder.running.take() {
             call.abort();
+            let may_vote =
+                server.raft().has_state() && server.raft().current_metrics().incarnation.is_bootstrap();
+            founder.missed_election |= is_written && !may_vote;
             server.raft().shutdown().await;
         }
         founder.starts_at = Some(Instant::now() + if is_wipe { Duration::ZERO } else { DOWNTIME });
         if is_wipe {
-            (founder.disk, founder.lacks_data) = (Default::default(), true);
+            (founder.disk, founder.was_wiped) = (Default::default(), true);
         }
     }
 
@@ -201,7 +211,7 @@ impl Formation {
         );
         self.clusters.extend(&running);
         // A cluster whose every copy is lost can only be followed by a new one.
-        if running.len() > 1 || (self.clusters.len() > 1 && !self.has_lost_quorum()) {
+        if running.len() > 1 || (self.clusters.len() > 1 && self.wipes() < 2) {
             return Err("there are two clusters".to_owned());
         }
         Ok(())

@@ -267,7 +267,8 @@ impl Scaler {
             || shares_name
             || !setup.shape.has_target()
             || size <= setup.voters_max(judge.target)
-            || !judge.bars.is_empty();
+            || !judge.bars.is_empty()
+            || !judge.may_be_barred.is_empty();
         let says_so = report.findings.iter().any(|it| it.code.starts_with("surplus-"));
         if size == wanted || (size > wanted && may_keep && says_so) {
             return Ok(());
