@@ -123,7 +123,7 @@ impl ManagedRaft {
         );
         tokio::spawn(direct::serve(questions, raft.downgrade(), joining.clone()).in_current_span());
         tokio::spawn(reports::collect(raft.downgrade(), raft.leadership(), collector).in_current_span());
-        tokio::spawn(joining.clone().finish(raft.downgrade(), raft.status_changes()).in_current_span());
+        tokio::spawn(joining.clone().finish(raft.downgrade(), raft.leadership()).in_current_span());
         Ok(Self { raft, supervisor, joining, departure: Arc::default(), span: Span::current() })
     }
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raft::{CallError, Metrics, Raft, ReadError, WeakRaft};
+use raft::{CallError, LeadershipWatch, Metrics, Raft, ReadError, WeakRaft};
 use raft_types::ServerAddress;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -167,14 +167,18 @@ impl Joining {
     }
 
     /// Runs until the server has stopped.
-    pub(super) async fn finish(self: Arc<Self>, raft: WeakRaft, mut status: watch::Receiver<Arc<Metrics>>) {
+    pub(super) async fn finish(self: Arc<Self>, raft: WeakRaft, mut leadership: LeadershipWatch) {
         loop {
             tokio::select! {
                 () = self.has_work.notified() => {}
-                _ = status.wait_for(|_| false) => return,
+                () = async { while leadership.next().await.is_some() {} } => return,
             }
             while self.is_unfinished() {
-                let Some(me) = raft.upgrade().map(|it| it.id().clone()) else { return };
+                // A subscriber costs a thread, so it exists only while there is work.
+                let Some((me, mut status)) = raft.upgrade().map(|it| (it.id().clone(), it.status_changes()))
+                else {
+                    return;
+                };
                 let is_listed = |status: &Arc<Metrics>| status.configuration.server(&me).is_some();
                 // Waiting for the configuration, instead of looking at it later, misses no short membership.
                 if self.progress.lock().awaits_configuration {
