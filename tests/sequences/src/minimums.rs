@@ -87,7 +87,16 @@ impl Minimums {
             self.size = self.size.saturating_sub(usize::from(may_be_drained));
             are_all_failures &= !judge.running.contains_key(id) && !may_be_drained;
         }
-        let is_deliberate = self.was_requested || !are_all_failures;
+        // Between two observations, a listed server may take a failed voter's place, and give up that vote as the spare one
+        // of an even number.
+        let may_be_hand_back = !self.setup.only_when_replaced
+            && self.configuration.voters().count() == voters + 1
+            && voters % 2 == 1
+            && judge
+                .listed
+                .iter()
+                .any(|id| judge.running.contains_key(id) && judge.configuration.server(id).is_some());
+        let is_deliberate = self.was_requested || !are_all_failures || may_be_hand_back;
         if is_deliberate {
             self.size = self.size.min(voters);
         }
