@@ -84,6 +84,8 @@ pub struct Inquiry {
     pub idle_terms: BTreeSet<Term>,
     /// Of the members that have responded, and of this server.
     pub statements: BTreeMap<ServerId, Statement>,
+    /// The servers that are down, or have not responded for a few election timeouts.
+    pub silent: BTreeSet<ServerId>,
     /// Whether an operator has given up the results that only missing servers or builds know.
     pub is_loss_accepted: bool,
 }
@@ -197,7 +199,8 @@ impl Doubt {
             }
     }
 
-    /// A rejection that no member has recorded stands once no server can have acknowledged the entry.
+    /// A rejection that no member has recorded stands once no server can have acknowledged the entry. For a rejection by the
+    /// data, it is enough that no running member has a result.
     fn decide_without_result(&self, inquiry: &Inquiry) -> Decision {
         let Inquiry { configuration, statements, .. } = inquiry;
         let (mut silent, mut responding, mut in_doubt) = (BTreeSet::new(), 0, 0);
@@ -222,6 +225,11 @@ impl Doubt {
         // After a crash, the data rejects some commands of the tail on every build.
         let counts = |it: &Statement| !it.may_have_forgotten || self.kind == DoubtKind::Data;
         missing.retain(|id| !statements.get(id).is_some_and(counts));
+        // The data rejects commands every day, so the death of a leader must not stop the cluster.
+        if self.kind == DoubtKind::Data && !missing.is_empty() {
+            missing.extend(configuration.all_servers().map(|it| it.id.clone()));
+            missing.retain(|id| !statements.contains_key(id) && !inquiry.silent.contains(id));
+        }
         if missing.is_empty() { Decision::Stands } else { Decision::Missing(missing) }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_types::{ClusterId, EntryId, LogIndex, ServerId, Time};
 use serde::{Deserialize, Serialize};
 
+use super::builds::Builds;
 use super::sources::{Failure, Sources};
 use super::verdict::Verdict;
 
@@ -33,6 +34,9 @@ pub struct Record {
     snapshot: EntryId,
     /// This server's cluster, and the recovered one that has replaced it.
     pub superseded: Option<(ClusterId, ClusterId)>,
+    /// The build of the last start. Releases before 0.1.6 drop this field and the next.
+    build: Option<u32>,
+    builds: Builds,
 }
 
 impl Record {
@@ -47,8 +51,6 @@ impl Record {
 pub struct View {
     pub now: Time,
     pub unix_ms: u64,
-    /// Identifies the executable. It is needed only during a quarantine.
-    pub build: u32,
     pub snapshot: EntryId,
     /// See [`RaftCore::restored_index`](crate::core::RaftCore::restored_index).
     pub restored: LogIndex,
@@ -59,9 +61,6 @@ pub struct View {
     pub digest_scan: Duration,
     /// The other members, if this server is [blocked](super::Blocked).
     pub blocked: Option<Vec<ServerId>>,
-    /// Whether it has applied commands with a build for a later format. Such builds may all be wrong in the same way, so
-    /// the state counts like a copy until a verification confirms it.
-    pub is_unproven: bool,
     /// The members' reports; `None` unless this server leads.
     pub members: Option<BTreeMap<ServerId, MemberCondition>>,
 }
@@ -149,6 +148,21 @@ impl Repair {
         }
     }
 
+    /// Records the build of this process. `has_data` says whether the server has run before.
+    pub fn started(&mut self, build: u32, has_data: bool) {
+        let previous = self.record.build.replace(build);
+        self.record.builds.has_changed |= previous.map_or(has_data, |previous| previous != build);
+    }
+
+    #[must_use]
+    pub const fn builds(&self) -> &Builds {
+        &self.record.builds
+    }
+
+    fn build(&self) -> u32 {
+        self.record.build.unwrap_or_default()
+    }
+
     /// Returns the cause of the quarantine, if there is one, and why the rebuild makes no progress.
     #[must_use]
     pub fn quarantine(&self) -> Option<(&Verdict, Option<&str>)> {
@@ -165,9 +179,6 @@ impl Repair {
     pub fn observe(&mut self, view: View, effects: &mut Vec<Effect>) {
         if view.restored != self.view.restored {
             self.record.copied = Some(view.restored);
-        }
-        if view.is_unproven {
-            self.record.copied.get_or_insert_default();
         }
         self.record.snapshot = view.snapshot;
         self.record.superseded = view.superseded;
@@ -251,6 +262,9 @@ impl Repair {
         }
         if verdict.sources.is_empty() {
             self.record.copied = None;
+            if verdict.agreed.contains(&self.build().into()) {
+                self.record.builds = Builds { has_changed: false, agreed: verdict.agreed };
+            }
             if self.rebuild.running.is_none() && self.release(effects) {
                 self.store(effects);
                 effects.push(Effect::Report(Change::Released(verdict.index)));
@@ -277,9 +291,8 @@ impl Repair {
         }
         self.rebuild.started = view.now;
         self.rebuild.has_verdict = self.record.diverged.is_some();
-        self.record
-            .rebuilds
-            .retain(|(build, at)| *build == view.build && view.unix_ms.abs_diff(*at) < DAY_MS);
+        let own = self.build();
+        self.record.rebuilds.retain(|(build, at)| *build == own && view.unix_ms.abs_diff(*at) < DAY_MS);
         if self.rebuild.has_verdict && self.record.rebuilds.len() >= REBUILDS_MAX {
             return self.postpone(format!(
                 "it diverged again after {REBUILDS_MAX} rebuilds in a day, so apply is probably not deterministic, or the \
@@ -299,7 +312,7 @@ impl Repair {
                 .extend(self.postpone(format!("its rebuild failed, and is retried: {}", failure.text)));
         }
         if self.rebuild.has_verdict {
-            self.record.rebuilds.push((self.view.build, self.view.unix_ms));
+            self.record.rebuilds.push((self.build(), self.view.unix_ms));
             self.release(effects);
         } else {
             let took = self.view.now.since(std::mem::take(&mut self.rebuild).started);

@@ -5,6 +5,7 @@
 #![allow(missing_docs, reason = "the remaining items are self-explanatory")]
 
 mod blocked;
+mod builds;
 mod doubt;
 mod machine;
 pub mod plan;
@@ -16,6 +17,7 @@ mod tests;
 mod verdict;
 
 pub use blocked::Blocked;
+pub use builds::Builds;
 pub use doubt::{Decision, Doubt, DoubtKind, Inquiry, MemberResult, Statement};
 pub use machine::{Change, Effect, MemberCondition, Record, Repair, View};
 pub use rebuild::{RebuildPlan, RebuildStep};

@@ -15,7 +15,12 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(300);
 fn rebuild_alternates_between_sources_and_waits_longer_for_a_slow_one() {
     let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
     let mut attempts = Vec::new();
-    let verdict = Verdict { index: LogIndex(5), digest: 1, sources: vec!["slow".into(), "down".into()] };
+    let verdict = Verdict {
+        index: LogIndex(5),
+        digest: 1,
+        sources: vec!["slow".into(), "down".into()],
+        ..Verdict::default()
+    };
     assert!(!repair.judged(verdict.clone(), None, &mut Vec::new()) && repair.quarantine().is_none());
     repair.judged(verdict, Some(1), &mut Vec::new());
     for minute in 0..4 {
@@ -98,7 +103,7 @@ fn operator_overrules_the_majority_of_another_program() {
 fn quarantined_leader_retries_the_transfer_and_is_then_rebuilt() {
     let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
     repair.judged(
-        Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()] },
+        Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()], ..Verdict::default() },
         Some(1),
         &mut Vec::new(),
     );
@@ -116,7 +121,8 @@ fn quarantined_leader_retries_the_transfer_and_is_then_rebuilt() {
 fn restore_of_a_backup_ends_the_quarantine_of_a_leader() {
     for (restored, is_released) in [(4, false), (9, true)] {
         let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
-        let verdict = Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()] };
+        let verdict =
+            Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()], ..Verdict::default() };
         repair.judged(verdict, Some(1), &mut Vec::new());
         let mut effects = Vec::new();
         let view = View { restored: LogIndex(restored), members: Some(BTreeMap::new()), ..View::default() };
@@ -131,7 +137,11 @@ fn quarantine_and_release_are_stored_before_they_are_reported() {
     let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
     for sources in [vec!["b".into()], Vec::new()] {
         let (is_diverged, mut effects) = (!sources.is_empty(), Vec::new());
-        repair.judged(Verdict { index: LogIndex(5), digest: 1, sources }, Some(1), &mut effects);
+        repair.judged(
+            Verdict { index: LogIndex(5), digest: 1, sources, ..Verdict::default() },
+            Some(1),
+            &mut effects,
+        );
         let [Effect::Quarantine(_), Effect::Store(record), Effect::Report(_)] = &effects[..] else {
             panic!("{effects:?}")
         };
@@ -294,6 +304,79 @@ fn without_a_result_every_server_that_may_have_acknowledged_must_respond() {
 }
 
 #[test]
+fn rejection_by_the_data_waits_for_no_silent_member() {
+    let ids = ["a", "b", "c", "d", "e"];
+    // e was the leader. Each case has the other members that respond, and those that are silent.
+    for (kind, responding, silent, stands) in [
+        (DoubtKind::Data, "bcd", "", false),
+        (DoubtKind::Data, "bcd", "e", true),
+        (DoubtKind::Data, "bc", "e", false),
+        (DoubtKind::Data, "bc", "de", true),
+        (DoubtKind::Data, "b", "cde", false),
+        (DoubtKind::Data, "be", "", true),
+        (DoubtKind::Build, "bcd", "e", false),
+    ] {
+        let doubt = Doubt::new(kind, Term(2), false);
+        let statement = Statement::new(doubt.result(), Term(2));
+        let inquiry = Inquiry {
+            configuration: Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec()),
+            leaders: [(Term(2), "e".into())].into(),
+            statements: responding
+                .chars()
+                .chain(['a'])
+                .map(|id| (id.to_string().into(), statement))
+                .collect(),
+            silent: silent.chars().map(|id| id.to_string().into()).collect(),
+            ..Inquiry::default()
+        };
+        let decision = doubt.decide(&"a".into(), &inquiry);
+        assert_eq!(decision == Decision::Stands, stands, "{kind:?} {responding} {silent}");
+    }
+}
+
+#[test]
+fn change_of_build_is_remembered_until_all_members_agree() {
+    let has_changed = |record: &Record, build, has_data| {
+        let mut repair = Repair::new(VERIFY_INTERVAL, record.clone(), EntryId::default());
+        repair.started(build, has_data);
+        repair.builds().has_changed
+    };
+    assert_eq!([false, true].map(|has_data| has_changed(&Record::default(), 1, has_data)), [false, true]);
+
+    let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+    [1, 2, 1].into_iter().for_each(|build| repair.started(build, false));
+    for (agreed, expected) in [(&[][..], true), (&[2], true), (&[1], false)] {
+        let agreed = agreed.iter().copied().collect();
+        let mut effects = Vec::new();
+        repair.judged(Verdict { index: LogIndex(5), agreed, ..Verdict::default() }, Some(0), &mut effects);
+        repair.observe(View::default(), &mut effects);
+        assert_eq!(repair.builds().has_changed, expected);
+        if let Some(Effect::Store(record)) = effects.pop() {
+            assert_eq!([1, 2].map(|build| has_changed(&record, build, true)), [expected, true]);
+        }
+    }
+}
+
+#[test]
+fn deploy_explains_a_difference_unless_the_builds_are_those_that_agreed() {
+    let ids = ["a", "b", "c", "d", "e"];
+    let configuration = Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec());
+    for (case, states, programs, agreed, has_changed, expected) in [
+        ("damage", [1, 1, 1, 1, 2], [7; 5], &[7][..], false, false),
+        ("damage in a new cluster", [1, 1, 1, 1, 2], [7; 5], &[], false, false),
+        ("damage on one of two platforms", [1, 1, 1, 1, 2], [7, 7, 8, 8, 8], &[7, 8], false, false),
+        ("no difference", [1; 5], [8; 5], &[7], true, false),
+        ("a rollback", [1, 1, 1, 1, 2], [7; 5], &[7], true, true),
+        ("the last old machine has left", [1, 1, 1, 1, 2], [8; 5], &[7, 8], false, true),
+        ("a new machine has copied the old one", [1, 1, 1, 2, 2], [8, 8, 8, 8, 7], &[7, 8], false, true),
+    ] {
+        let digests = (0..5).map(|it| (ids[it].into(), Digest::new(programs[it], states[it]))).collect();
+        let members = [Builds::default(), Builds { has_changed, agreed: agreed.iter().copied().collect() }];
+        assert_eq!(Builds::may_explain(&configuration, &digests, &members), expected, "{case}");
+    }
+}
+
+#[test]
 fn only_the_leaders_since_the_entry_may_have_acknowledged_it() {
     let doubt = Doubt::new(DoubtKind::Data, Term(2), false);
     let mut inquiry = Inquiry {
@@ -323,7 +406,7 @@ fn blocked_error_is_recognized_and_keeps_its_text() {
 
 fn quarantine(repair: &mut Repair) {
     repair.judged(
-        Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()] },
+        Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()], ..Verdict::default() },
         Some(1),
         &mut Vec::new(),
     );
@@ -349,7 +432,8 @@ fn fourth_rebuild_needs_another_day_or_another_build() {
             repair.rebuilt(Ok(()), &mut Vec::new());
             quarantine(&mut repair);
         }
-        assert_eq!(starts_rebuild(&mut repair, View { build, unix_ms, ..View::default() }), starts);
+        repair.started(build, true);
+        assert_eq!(starts_rebuild(&mut repair, View { unix_ms, ..View::default() }), starts);
     }
 }
 
@@ -374,7 +458,11 @@ fn during_a_rebuild_a_recovery_ends_the_quarantine_but_a_verdict_does_not() {
         (Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default()), Vec::new());
     quarantine(&mut repair);
     assert!(starts_rebuild(&mut repair, View::default()));
-    repair.judged(Verdict { index: LogIndex(6), digest: 1, sources: Vec::new() }, Some(1), &mut effects);
+    repair.judged(
+        Verdict { index: LogIndex(6), digest: 1, sources: Vec::new(), ..Verdict::default() },
+        Some(1),
+        &mut effects,
+    );
     assert_eq!(effects, []);
     repair.recovered(&mut effects);
     assert_eq!(effects, [Effect::Quarantine(false)]);

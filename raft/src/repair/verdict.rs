@@ -8,13 +8,16 @@ use serde::{Deserialize, Serialize};
 use crate::digest::{self, Digest};
 
 /// The leader's verdict on one member's digest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Verdict {
     pub index: LogIndex,
     pub digest: u64,
     /// The servers from which to copy the state; empty if the member's own is sound.
     pub sources: Vec<ServerId>,
+    /// The members' builds, if they all have this state. Otherwise it is empty.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub agreed: BTreeSet<u64>,
 }
 
 impl Verdict {
@@ -71,12 +74,14 @@ impl Comparison {
         let mut sources: Vec<ServerId> = sources.map(|(id, _)| id.clone()).collect();
         // A snapshot slows its server down, which matters most on the leader.
         sources.sort_by_key(|id| (id == leader, configuration.is_voter(id)));
+        let agreed: BTreeSet<u64> =
+            digests.values().filter(|_| result == digest::Verdict::Agree).map(|it| it.program).collect();
         let verdicts = digests.iter().filter_map(|(id, digest)| {
             let sources = match &result {
                 digest::Verdict::Diverged(ids) if ids.contains(id) => sources.clone(),
                 _ => sources.contains(id).then(Vec::new)?,
             };
-            Some((id.clone(), Verdict { index, digest: digest.state, sources }))
+            Some((id.clone(), Verdict { index, digest: digest.state, sources, agreed: agreed.clone() }))
         });
         Ok(Self { verdicts: verdicts.collect(), result })
     }
@@ -111,7 +116,8 @@ impl Comparison {
         });
         // The leader goes first, because backups and new members need its state.
         if let Some(id) = damaged.map(|(id, _)| id.clone()).min_by_key(|id| id != leader) {
-            self.verdicts.insert(id.clone(), Verdict { index, digest: Verdict::UNREADABLE, sources });
+            let verdict = Verdict { index, digest: Verdict::UNREADABLE, sources, ..Verdict::default() };
+            self.verdicts.insert(id.clone(), verdict);
             self.result = digest::Verdict::Diverged(vec![id]);
         }
         self

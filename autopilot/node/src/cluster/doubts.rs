@@ -22,6 +22,7 @@ use crate::cluster::read::staleness;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::fetch;
 use crate::cluster::reports::report::{Report, TIMEOUT};
+use crate::cluster::silence::Silence;
 use crate::cluster::status::Status;
 use crate::machine::CommandIndex;
 use crate::machine::doubts::{Answer, Question};
@@ -94,11 +95,16 @@ impl Response {
 pub(crate) async fn run(replica: Arc<Replica>) {
     if replica.application.is_typed() {
         let leaders = Leaders::load(&replica.config.data_dir).await;
-        tokio::join!(leaders.watch(&replica.raft), decide_all(&replica, &leaders));
+        let silence = Silence::default();
+        tokio::join!(
+            leaders.watch(&replica.raft),
+            silence.watch(&replica),
+            decide_all(&replica, &leaders, &silence)
+        );
     }
 }
 
-async fn decide_all(replica: &Replica, leaders: &Leaders) {
+async fn decide_all(replica: &Replica, leaders: &Leaders, silence: &Silence) {
     let progress = &replica.progress;
     let mut changes = replica.raft.status_changes();
     let _ = tokio::time::timeout(SEARCH_TIME, changes.wait_for(|it| it.leader.is_some())).await;
@@ -107,7 +113,7 @@ async fn decide_all(replica: &Replica, leaders: &Leaders) {
     let mut named = None;
     loop {
         let question = progress.doubts.next().await;
-        let (inquiry, through) = inquire(replica, leaders, &question, &mut named).await;
+        let (inquiry, through) = inquire(replica, leaders, silence, &question, &mut named).await;
         let answer = match question.doubt.decide(&replica.cluster.id, &inquiry) {
             Decision::Stands => Answer::Stands { through },
             Decision::Block => Answer::Block {
@@ -200,6 +206,7 @@ async fn idle_terms(raft: &Raft, first: Term) -> BTreeSet<Term> {
 async fn inquire(
     replica: &Replica,
     leaders: &Leaders,
+    silence: &Silence,
     question: &Question,
     named: &mut Option<Named>,
 ) -> (Inquiry, CommandIndex) {
@@ -231,7 +238,19 @@ async fn inquire(
     let members = inquiry.configuration.all_servers().map(|it| it.id.clone());
     others.extend(members.filter(|id| cluster.live_peer(id).is_some()));
     others.remove(&cluster.id);
-    let mut responses: FuturesUnordered<_> = others.iter().map(|id| ask(cluster, id, *index)).collect();
+    if doubt.kind == DoubtKind::Data {
+        inquiry.silent = silence.silent(replica);
+        let members = inquiry.configuration.all_servers().map(|it| it.id.clone());
+        inquiry.silent.extend(members.filter(|id| !others.contains(id)));
+        others.retain(|id| !inquiry.silent.contains(id));
+    }
+    let asked = Instant::now();
+    let ask = async |id| {
+        let response = ask(cluster, id, *index).await;
+        silence.record(id, asked, response.is_some());
+        response
+    };
+    let mut responses: FuturesUnordered<_> = others.iter().map(ask).collect();
     let mut ends = Vec::new();
     while let Some(response) = responses.next().await {
         let Some(response) = response else { continue };

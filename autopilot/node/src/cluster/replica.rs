@@ -1,6 +1,7 @@
 //! The local copy of the replicated state: what backups, repairs and proposals work on.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use autopilot_operator::http::ApiError;
@@ -19,7 +20,6 @@ use crate::machine::work;
 use crate::network::address::Addresses;
 use crate::system::disk::budget::Budget;
 use crate::system::memory::MemoryBudget;
-use crate::system::tasks::spawn_blocking;
 
 pub(crate) struct Replica {
     pub(crate) application: Application,
@@ -37,6 +37,12 @@ pub(crate) struct Replica {
     pub(crate) other_side: Mutex<Option<String>>,
     /// The ids and HTTP addresses of the servers of undecided sides that responded last.
     pub(crate) undecided_servers: Mutex<Vec<(String, std::net::SocketAddr)>>,
+    /// Set once an orderly stop has begun.
+    pub(crate) is_stop_requested: AtomicBool,
+    /// Cancelled once the server accepts no further connections.
+    pub(crate) closing: CancellationToken,
+    /// Each proposal and read holds it, so that a stop can wait for them.
+    pub(crate) calls: tokio::sync::RwLock<()>,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.
     pub(crate) halted: CancellationToken,
@@ -112,11 +118,5 @@ impl Replica {
             Some(rows)
         };
         work::while_advancing(patience, count, result).await
-    }
-
-    /// Returns the build id, even if it was not needed at startup.
-    pub(crate) async fn build_id(&self) -> u32 {
-        let application = self.application.clone();
-        spawn_blocking(move || application.compute_build_id()).await.unwrap_or_default()
     }
 }

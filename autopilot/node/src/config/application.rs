@@ -92,12 +92,13 @@ impl Application {
 
     /// Sets the build id. It is derived from the executable, because a program need not set a version. Blocks.
     pub(crate) fn init_build_id(&mut self) {
+        let build_id = self.compute_build_id();
         if self.checks_commands {
-            self.build_id = self.compute_build_id();
+            self.build_id = build_id;
         }
     }
 
-    /// Returns [`Application::build_id`], even if it was not set at startup. Blocks the first time.
+    /// Returns [`Application::build_id`], even if it was not set at startup. Only that first call blocks.
     pub(crate) fn compute_build_id(&self) -> u32 {
         static EXECUTABLE: OnceLock<u32> = OnceLock::new();
         let executable =

@@ -215,9 +215,6 @@ impl Applier {
         let response = S::apply(target, command, &context)?;
         let rejection = S::rejection(&response, &context);
         let response = encode_response(&response, meta.map(|_| index));
-        if format < self.build.format {
-            self.progress.has_early_commands.store(true, Ordering::Release);
-        }
         if let Some(recording) = &self.progress.recording {
             recording.lock().push(&entry.data, context, &response);
         }

@@ -17,11 +17,14 @@
 //!
 //! If no member has recorded a result, a rejection counts once a quorum has responded, and so has every server that may have
 //! acknowledged the entry. Those are the leaders from the entry's term on, or every voter if one of them is unknown. A server
-//! that crashed and came back with another build may have lost its result, so its response does not count. It does count for
-//! a rejection by the data, because ordinary commands get those, and every crash would need an operator.
+//! that crashed and came back with another build may have lost its result, so its response does not count.
 //!
-//! The price is a round trip for each rejection during an upgrade, and writes that wait if the old leader dies with the only
-//! result. So the last server of a build delays its orderly stop by up to 10 s, until another has its results.
+//! Ordinary commands get rejections by the data, so those never wait for an operator. Every response counts for them, and no
+//! server that has been silent for three election timeouts is awaited. If the new build violates a constraint that the old one
+//! kept, and the old leader dies with the only result, the others lack that write. The leader keeps its state if it returns.
+//!
+//! Each rejection during an upgrade costs a round trip. The last server of a build delays its orderly stop by up to 10 s, until
+//! another has its results.
 //!
 //! An acceptance under another meter waits only for the servers that respond, because it loses no acknowledged write. If a
 //! server that was down gets another result, the next comparison of the replicas finds it.

@@ -36,7 +36,7 @@ use super::replicated::CommandIndex;
 use crate::config::application::Application;
 use crate::machine::control::encoding::{DecodeError, Outcome, Reader, put_bytes};
 use crate::machine::control::{
-    CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError,
+    CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError, notes,
 };
 use crate::system::disk::volume::SpaceCheckedWriter;
 use crate::system::scripts::Scripts;
@@ -47,8 +47,14 @@ const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
 
+/// Gets a database's state, and its last entry, before a snapshot replaces it.
+pub(crate) type BeforeRestore = Box<dyn Fn(&dyn StateMachine, EntryId) + Send>;
+
 pub(crate) struct Envelope<M> {
     inner: SessionStateMachine<M>,
+    before_restore: BeforeRestore,
+    /// The entry of the last checkpoint.
+    committed: EntryId,
     /// The last applied entry, until its checkpoint is committed.
     uncommitted: Option<EntryId>,
     control: Arc<RwLock<ControlState>>,
@@ -76,6 +82,7 @@ impl<M: Migrate> Envelope<M> {
         progress: Arc<Progress>,
         application: Application,
         data_dir: &Path,
+        before_restore: BeforeRestore,
     ) -> (Self, EnvelopeStore) {
         let control = Arc::default();
         let store = EnvelopeStore { control: Arc::clone(&control), check };
@@ -83,6 +90,8 @@ impl<M: Migrate> Envelope<M> {
         (
             Self {
                 inner,
+                before_restore,
+                committed: EntryId::default(),
                 control,
                 uncommitted: None,
                 changed: false,
@@ -151,7 +160,13 @@ impl<M: Migrate> Envelope<M> {
             }
             Ok(command) => {
                 self.changed = true;
-                Ok(self.control.write().apply(index.0, command).encode())
+                let mut control = self.control.write();
+                let before = notes::revision(&control);
+                let outcome = control.apply(index.0, command);
+                if let Some(revision) = notes::revision(&control).filter(|it| Some(*it) != before) {
+                    self.progress.revision.store(revision, Ordering::Relaxed);
+                }
+                Ok(outcome.encode())
             }
             Err(error) => Err(self.progress.fail(format!(
                 "this version cannot decode the control command at index {index} ({error}); upgrade this server"
@@ -262,14 +277,22 @@ impl<M: Migrate> StateMachine for Envelope<M> {
         let format_index = record.and_then(|mut record| record.try_get_u64_le().ok()).unwrap_or(unknown);
         self.progress.format_index.store(format_index, Ordering::Release);
         let record = checkpoint.records.remove(REVISION).flatten();
-        self.stored_revision = record.and_then(|mut record| record.try_get_u32_le().ok()).unwrap_or(0);
-        self.progress.revision.store(self.stored_revision, Ordering::Relaxed);
+        let stored = record.and_then(|mut record| record.try_get_u32_le().ok());
+        self.stored_revision = stored.unwrap_or(0);
+        let revision = stored.or_else(|| notes::revision(&self.control.read()));
+        self.progress.revision.store(revision.unwrap_or(0), Ordering::Relaxed);
         self.progress.doubts.load(&mut checkpoint);
         self.has_checkpoints = true;
+        self.committed = checkpoint.applied;
         Ok(Some(checkpoint))
     }
 
     fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        // A restore begins with an empty checkpoint.
+        if checkpoint.applied == EntryId::default() {
+            (self.before_restore)(self, self.committed);
+        }
+        self.committed = checkpoint.applied;
         self.uncommitted = None;
         let mut checkpoint = checkpoint.clone();
         if std::mem::take(&mut self.changed) {
@@ -311,6 +334,9 @@ impl<M: Migrate> StateMachine for Envelope<M> {
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
         let control = self.adopt(read_prefix(snapshot)?)?;
         self.inner.restore(snapshot)?;
+        if let Some(revision) = notes::revision(&control) {
+            self.progress.revision.store(revision, Ordering::Relaxed);
+        }
         (*self.control.write(), self.changed) = (control, true);
         if !self.has_checkpoints {
             self.publish_format();

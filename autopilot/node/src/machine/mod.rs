@@ -13,7 +13,7 @@
 //! | a typed value, and the flag for a field that has its default | `codec`, `codec::msgpack` |
 //! | a typed state in a snapshot, and its header | `in_memory`, `on_disk::rows`, `store` |
 //! | a database's own records in the checkpoint | `on_disk::checkpoint` |
-//! | control commands, a change of format, the scripts that ran | `control`, `format_change`, `control::state` |
+//! | control commands, a change of format, the scripts that ran, notes | `control`, `format_change`, `control::state`, `control::notes` |
 
 pub mod control;
 

@@ -57,11 +57,9 @@ pub(crate) struct Progress {
     pub(crate) format_index: AtomicU64,
     /// Whether a command of another build was applied since the state was loaded.
     pub(crate) has_other_build: AtomicBool,
-    /// Whether this build has applied a command before its own format was in force. The repair task clears it afterwards.
-    pub(crate) has_early_commands: AtomicBool,
     /// Whether the last command had no budget.
     pub(crate) lacks_budget: AtomicBool,
-    /// The [revision](Context::revision) of the last command or migration.
+    /// The [revision](Context::revision) of the last command or migration, or the one that the cluster has agreed on since.
     pub(crate) revision: AtomicU32,
     pub(crate) stopping: CancellationToken,
     pub(crate) pauses: Pauses,

@@ -29,6 +29,7 @@ use crate::machine::{
     CommandCheck, Context, Controlled, DatabaseResult, Durable, OnDisk, Raw, Replicated, SnapshotCheck,
     TypedState,
 };
+use crate::maintenance::recovery::set_aside;
 use crate::maintenance::repair::identity::IdentityCopy;
 use crate::node::Node;
 use crate::node::leader_task::{self, LeaderTask};
@@ -73,7 +74,9 @@ pub struct Builder<S> {
 
 fn wrap_in_envelope(machine: impl Migrate, context: OpenContext<'_>) -> Machine {
     let OpenContext { application, progress, check_snapshot, data_dir } = context;
-    let (envelope, store) = Envelope::new(machine, check_snapshot, progress, application.clone(), data_dir);
+    let before_restore = set_aside::for_old_leader(data_dir, application, &progress.stopping);
+    let (envelope, store) =
+        Envelope::new(machine, check_snapshot, progress, application.clone(), data_dir, before_restore);
     Machine {
         machine: Box::new(envelope),
         store: Arc::new(store),

@@ -94,6 +94,7 @@ impl<R: Clone> Node<Controlled<R>> {
 /// Operations on the cluster.
 impl<S> Node<S> {
     pub(super) async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
+        let _call = self.server.replica.calls.read().await;
         self.proposer.propose(command, self.fence).await.map_err(|error| self.explain_failed_write(error))
     }
 
@@ -147,7 +148,8 @@ impl<S> Node<S> {
     }
 
     /// Has the leader compare the states of all members now, as it does every five minutes. A server that differs from
-    /// a majority is rebuilt from the majority's snapshot. It works on any server.
+    /// a majority is rebuilt from the majority's snapshot, unless a build has changed since the last agreement. It
+    /// works on any server.
     ///
     /// # Errors
     /// No leader responded, or the state machine cannot hash its state. A retry is safe.
@@ -320,14 +322,15 @@ impl<S> Node<S> {
         self.server.reloader.apply(config, None).await
     }
 
-    /// Stops the server; a leader transfers leadership first, and a state in memory is stored in a snapshot. The server
-    /// stays a member of its cluster.
+    /// Stops the server, which stays a member of its cluster. It turns unready, transfers leadership, closes its HTTP port,
+    /// and waits up to 10 s for the requests, proposals and reads that it has accepted. Long polls end with an error that is
+    /// safe to retry. A state in memory is then stored in a snapshot.
     pub async fn stop(&self) {
         self.server.stop().await;
     }
 
-    /// Leaves the cluster and stops. If the quorum still needs this server, or the replicas differ and no other server has its
-    /// state, the others remove it as soon as that is safe.
+    /// Leaves the cluster and stops. If the quorum still needs this server, or it is held back as the last one with its state,
+    /// the others remove it as soon as that is safe.
     pub async fn leave(&self) {
         self.leave_until(std::future::pending()).await;
     }
@@ -343,9 +346,9 @@ impl<S> Node<S> {
         self.server.membership.departure.stage() != Stage::Staying
     }
 
-    /// Resolves once the server begins to stop. Cancel safe.
+    /// Resolves once the server accepts no further connections, because it stops. Cancel safe.
     pub async fn stopping(&self) {
-        self.server.replica.stopping.cancelled().await;
+        self.server.replica.closing.cancelled().await;
     }
 
     /// Resolves once the server has left at an operator's request. Call [`Node::leave`] then. Cancel safe.

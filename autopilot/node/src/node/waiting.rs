@@ -12,6 +12,8 @@ use crate::cluster::status::Status;
 
 /// How often a wait checks that this server still follows its cluster.
 const CONTACT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a wait may delay a stop. That suffices for the effect of a command, and a long poll is repeated elsewhere.
+const CLOSING_GRACE: Duration = Duration::from_secs(1);
 
 impl<S> Node<S> {
     async fn unless_halted<T>(&self, wait: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
@@ -80,6 +82,7 @@ impl<S> Node<S> {
     }
 
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ApiError> {
+        let _call = self.server.replica.calls.read().await;
         let mut last_error = ApiError::NoLeader;
         let wait = tokio::time::timeout(DEADLINE, async {
             loop {
@@ -96,7 +99,7 @@ impl<S> Node<S> {
     /// Calls `check` after each change of the state until it returns a value.
     pub(super) async fn wait<T>(&self, mut check: impl FnMut() -> Option<T>) -> Result<T, ApiError> {
         let membership = &self.server.membership;
-        self.unless_halted(async {
+        let wait = self.unless_halted(async {
             loop {
                 let mut changed = pin!(membership.replica.progress.changed.notified());
                 changed.as_mut().enable();
@@ -111,7 +114,15 @@ impl<S> Node<S> {
                     self.linearizable_read().await?;
                 }
             }
-        })
-        .await
+        });
+        let closed = async {
+            membership.replica.closing.cancelled().await;
+            tokio::time::sleep(CLOSING_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            result = wait => result,
+            () = closed => Err(membership.replica.halted_error()),
+        }
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod reload;
 
 mod cluster_name;
 mod data_dir;
+mod drain;
 mod endpoints;
 mod error;
 mod integration;

@@ -51,6 +51,7 @@ impl Reporter {
         report.member.findings.extend(progress.findings(&config.node_name));
         report.scripts = application.is_typed().then(|| application.scripts.clone());
         report.migrations_id = application.migrations_id;
+        report.builds = self.conditions.repairer.builds();
         report.revision = application.revision;
         report.free_bytes = self.disk.free_bytes.lock().filter(|_| application.is_durable);
         report.is_unreadable = progress.unreadable.lock().is_some();

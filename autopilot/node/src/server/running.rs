@@ -4,6 +4,7 @@
 //! of an application's build.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use autopilot::overrides::Actor;
@@ -21,7 +22,7 @@ use tokio_util::task::TaskTracker;
 use super::maintenance::Maintenance;
 use super::reload::Reloader;
 use super::report::Reporter;
-use super::routes;
+use super::{drain, routes};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::{self, DiskGuard};
 use crate::cluster::doubts;
@@ -72,6 +73,7 @@ pub(crate) struct Server {
     pub(super) started: Instant,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) tasks: TaskTracker,
+    pub(super) http_stop: http::Stop,
     pub(crate) runtimes: Runtimes,
 }
 
@@ -128,7 +130,7 @@ impl Server {
         self.spawn(Arc::clone(&gateway.watches).run());
         let router = gateway.router(endpoints, routes);
         tasks.spawn(
-            http::serve(listener, router, Arc::clone(&monitor.security), replica.stopping.clone()).boxed(),
+            http::serve(listener, router, Arc::clone(&monitor.security), self.http_stop.clone()).boxed(),
         );
         tasks.spawn(Arc::clone(&self.operator).run().boxed());
         tasks.spawn(bootstrap::run(Arc::clone(membership)).boxed());
@@ -184,7 +186,7 @@ impl Server {
 
     pub(crate) fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.hand_over().await;
+            self.finish_serving().await;
             self.stop_immediately().await;
         })
     }
@@ -212,10 +214,17 @@ impl Server {
     fn finish_leaving(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // It still leads if it is the last server, or was not allowed to leave.
-            self.hand_over().await;
+            self.finish_serving().await;
             self.cluster.members.leave().await;
             self.shut_down().await;
         })
+    }
+
+    /// The port stays open during the hand-over, because the other servers ask for the results through it.
+    async fn finish_serving(&self) {
+        self.replica.is_stop_requested.store(true, Ordering::Relaxed);
+        self.hand_over().await;
+        drain::run(&self.replica, &self.http_stop.requests).await;
     }
 
     /// Gives up leadership, and the results that only this server knows.

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
 
 use autopilot::config::Intervals;
@@ -19,7 +19,6 @@ use raft::{Raft, StateMachine};
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
-use super::data_dir;
 use super::error::{StartError, port_error};
 use super::maintenance::{Maintenance, StartupParts};
 use super::raft_port::bind_raft;
@@ -28,6 +27,7 @@ use super::report::Reporter;
 use super::running::Server;
 use super::start_probes::StartProbes;
 use super::start_raft::{RaftStart, withdraw_peers_file};
+use super::{data_dir, http};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::{self, DiskGuard};
 use crate::cluster::formats::Formats;
@@ -199,6 +199,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
     Server {
         cluster: Arc::clone(cluster),
+        http_stop: http::Stop::new(&replica.closing, &replica.stopping),
         replica,
         membership,
         operator,
@@ -292,6 +293,9 @@ async fn start_replica(
         restore_trial,
         other_side: Mutex::default(),
         undecided_servers: Mutex::default(),
+        is_stop_requested: AtomicBool::new(false),
+        closing: progress.stopping.child_token(),
+        calls: tokio::sync::RwLock::default(),
         stopping: progress.stopping.clone(),
     });
     let started = Started { replica, initial_state, security, transport, address_provider, startup_parts };
@@ -401,12 +405,13 @@ async fn start_gossip(
 }
 
 fn start_autopilot(
-    Replica { config, raft, control, cluster, .. }: &Replica,
+    Replica { application, config, raft, control, cluster, .. }: &Replica,
     settings: &ServerConfig,
     promoter: Option<Arc<dyn Promoter>>,
     ledger_arrival: &Arc<LedgerArrival>,
 ) -> Supervisor {
     let integration = Integration {
+        application: application.clone(),
         control: control.clone(),
         members: cluster.members.clone(),
         raft: raft.clone(),

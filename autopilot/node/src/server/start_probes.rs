@@ -48,7 +48,9 @@ async fn run(listener: Weak<TcpListener>, security: Arc<Security>, stop: Cancell
         return;
     }
     match listener.upgrade().map(|listener| duplicate(&listener)) {
-        Some(Ok(listener)) => http::serve(listener, router(stop.clone()), security, stop).await,
+        Some(Ok(listener)) => {
+            http::serve(listener, router(stop.clone()), security, http::Stop::new(&stop, &stop)).await;
+        }
         Some(Err(error)) => tracing::warn!(%error, "cannot serve /livez until the server has started"),
         None => {}
     }

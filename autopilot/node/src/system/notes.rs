@@ -58,7 +58,7 @@ pub(crate) const MIGRATION_REJECTED: &str = "migration-rejected";
 /// A server's database is damaged, or its state differs from the majority's, so it is quarantined until it is rebuilt.
 /// Remedy: if it stays quarantined, make `apply` deterministic, or replace the server.
 pub(crate) const STATE_DIVERGED: &str = "state-diverged";
-/// The servers' states differ, and none is rebuilt automatically. The last server with each state departs only by force.
+/// The servers' states differ, and none is rebuilt automatically. The last server with each state may depart only by force.
 /// Remedy: choose the state to keep, as `operator raft verify` describes.
 pub(crate) const REPLICAS_DIFFER: &str = "replicas-differ";
 /// A server cannot compute the digest of its state, or keeps timing out, so it is not compared.
@@ -73,7 +73,7 @@ pub(crate) const OLD_DATA: &str = "old-data";
 /// Servers from the other side of a recovery are running as a separate cluster.
 /// Remedy: choose a side with `operator raft keep`, and move the fenced servers to it with `operator raft rejoin`.
 pub(crate) const RELATED_CLUSTER: &str = "related-cluster";
-/// A server keeps the data that it had before it changed sides, which may exist nowhere else.
+/// A server keeps the data that it had before it changed sides, or as the old leader in a deploy, which may exist nowhere else.
 /// Remedy: move the named directory to safe storage.
 pub(crate) const DATA_SET_ASIDE: &str = "data-set-aside";
 
@@ -99,9 +99,9 @@ pub(crate) const DIVERGED: &str = "diverged";
 /// Remedy: bring that member back, and verify again.
 pub(crate) const DIFFER_INCOMPLETE: &str = "differ-incomplete";
 /// The states differ, but so do the executables.
-/// Remedy: choose the state to keep. If the build that stays has all the data, upgrade the other servers or force them out; otherwise run `operator raft verify --keep NAME`.
+/// Remedy: choose the state to keep. If the build that stays has all the data, finish the deploy; otherwise run `operator raft verify --keep NAME`.
 pub(crate) const DIFFER_ACROSS_VERSIONS: &str = "differ-across-versions";
-/// The states differ, and no majority agrees.
+/// The states differ, and no majority agrees, or a build has changed since the last agreement.
 /// Remedy: make `apply` deterministic, then name the sound replica with `operator raft verify --keep NAME`.
 pub(crate) const NO_MAJORITY: &str = "no-majority";
 

@@ -166,41 +166,44 @@ impl Replicated for NamedTags {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_field_holds_no_server_back() {
+    let mut cluster = start(1, tags).await;
+    cluster.node(0).propose(&1).await.expect("a write");
+    cluster.add_with(|| Node::builder("tags", NamedTags::default()).version("2")).await;
+    cluster.ready().await;
+    let new = cluster.node_as::<NamedTags>(1).clone();
+    wait_for_verification(&new, "differ-across-versions").await;
+    wait_until("the leave", async || http(cluster.node(0), "PUT /v1/agent/leave", b"").await.0 == 200).await;
+    wait_for_verification(&new, "agree").await;
+    assert_eq!(new.read(|state| state.order.clone()).await, Ok(vec![1]));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_server_with_a_state_departs_only_by_force() {
     let mut cluster = start(2, tags).await;
-    cluster.node(0).propose(&1).await.expect("a write");
-    for _ in 0..2 {
-        cluster.add_with(|| Node::builder("tags", NamedTags::default()).version("2")).await;
-    }
-    cluster.ready().await;
-    let new = cluster.node_as::<NamedTags>(2).clone();
-    wait_for_verification(&new, "differ-across-versions").await;
+    diverge(&cluster, &[0], 1).await;
+    let sound = cluster.node(1).read(|state| state.tags.clone()).await;
+    wait_for_verification(cluster.node(0), "no-majority").await;
 
     // A test cluster makes no comparison unasked, so the next leader has only what this one has stored.
     let next = 1 - cluster.leader().await;
     make_leader(&cluster, next).await;
-    let leave = async |index| {
-        loop {
-            let (status, body) = http(cluster.node(index), "PUT /v1/agent/leave", b"").await;
-            if status == 200 || text(&body).contains("last-with-state") {
-                return (status, index);
-            }
-        }
-    };
-    let mut results = <[_; 2]>::from(tokio::join!(leave(0), leave(1)));
-    results.sort_unstable();
-    let [(200, gone), (409, last)] = results else { panic!("{results:?}") };
-    cluster.stop(gone).await;
-    wait_for_note(&new, "replicas-differ", "leave --force").await;
-    let (status, body) = http(&new, &format!("DELETE /v1/operator/raft/peer?id=n{last}"), b"").await;
-    assert!(status == 409 && text(&body).contains("nothing was changed"), "{}", text(&body));
+    let (new, leaving) = (cluster.node(1).clone(), cluster.node(0));
+    wait_until("the refusal", async || {
+        let (status, body) = http(leaving, "PUT /v1/agent/leave", b"").await;
+        assert_ne!(status, 200);
+        status == 409 && text(&body).contains("last-with-state")
+    })
+    .await;
+    wait_for_note(&new, "replicas-differ", "only by force").await;
 
-    assert_eq!(http(cluster.node(last), "PUT /v1/agent/leave?force", b"").await.0, 200);
+    assert_eq!(http(leaving, "PUT /v1/agent/leave?force", b"").await.0, 200);
     wait_until("the end of the finding", async || {
         new.health().await.is_ok_and(|it| it.notes.iter().all(|it| it.code != "replicas-differ"))
     })
     .await;
-    assert_eq!(new.read(|state| state.order.clone()).await, Ok(vec![1]));
+    assert_eq!(new.read(|state| state.tags.clone()).await, sound);
     cluster.shutdown().await;
 }
 

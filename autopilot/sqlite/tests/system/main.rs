@@ -12,14 +12,16 @@ mod upgrades;
 
 use std::net::SocketAddr;
 
-use autopilot_node::Builder;
 use autopilot_node::testing::TestCluster;
 use autopilot_node::testing::support::{quick_elections, tolerate_load, wait_until};
-use autopilot_sqlite::{Command, Node};
+use autopilot_node::{Builder, Node};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Starts a cluster that elects a new leader quickly during an upgrade.
-async fn start<S: Send + Sync + 'static>(nodes: u32, builder: fn() -> Builder<S>) -> TestCluster<S> {
+async fn start<S: Send + Sync + 'static>(
+    nodes: u32,
+    builder: impl Fn() -> Builder<S> + Send + Sync + 'static,
+) -> TestCluster<S> {
     let configure = |config: &mut _| {
         tolerate_load(config);
         quick_elections(config);
@@ -27,7 +29,7 @@ async fn start<S: Send + Sync + 'static>(nodes: u32, builder: fn() -> Builder<S>
     TestCluster::start_with(nodes, builder, configure).await
 }
 
-async fn wait_for_note<C: Command>(node: &Node<C>, part: &str) {
+async fn wait_for_note<S>(node: &Node<S>, part: &str) {
     let has_note =
         async || node.health().await.is_ok_and(|it| it.notes.iter().any(|it| it.text.contains(part)));
     wait_until(part, has_note).await;

@@ -133,6 +133,31 @@ async fn builds_agree_near_the_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leader_from_a_snapshot_keeps_the_math_functions_while_a_member_is_down() {
+    let floor = || First("INSERT INTO prices VALUES (floor(7.5))".into());
+    let mut cluster = start(3, || builder::<First>("shop")).await;
+    wait_until("the functions", async || matches!(cluster.node(0).propose(&floor()).await, Ok(Ok(_)))).await;
+    let new = cluster.add_with(|| builder::<First>("shop").version("other")).await;
+    cluster.ready().await;
+    let node = cluster.node(new).clone();
+    assert_ne!(node.raft().current_metrics().restored_index.0, 0);
+    wait_until("its vote", async || {
+        let leader = cluster.node(cluster.leader().await).raft();
+        leader.add_voter(node.id().clone(), node.raft().address().clone(), None).await.is_ok()
+    })
+    .await;
+    cluster.stop(0).await;
+    let transfer = format!("POST /v1/operator/raft/transfer-leader?id={}", node.id());
+    wait_until("the transfer", async || {
+        http(node.addresses().http, &transfer, b"").await;
+        node.is_leader()
+    })
+    .await;
+    node.propose(&floor()).await.unwrap().unwrap();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn read_ends_when_its_caller_has_gone() {
     let cluster = start(1, || builder::<First>("shop")).await;
     let (events, mut seen) = tokio::sync::mpsc::channel(2);

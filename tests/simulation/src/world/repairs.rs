@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft::digest::{Digest, Verdict};
-use raft::repair::{self, Comparison, Effect, MemberCondition, View};
+use raft::repair::{self, Builds, Comparison, Effect, MemberCondition, View};
 use raft::storage::Recovered;
 use raft::{Role, ServerId};
 use rand::RngExt;
@@ -177,6 +177,11 @@ impl World {
                 self.servers[node].recent_hashes.clear();
             }
             7 => self.shorten_log(node),
+            // A deploy that is rolled back.
+            9 if node == 0 => self.drive_repair(node, |repair, _| {
+                repair.started(1, true);
+                repair.started(0, true);
+            }),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.
             3..=6 if diverged_count == 0 || roll == 3 => {
@@ -250,6 +255,12 @@ impl World {
         let mut digests: BTreeMap<_, _> =
             members.all_servers().filter_map(|server| digest(&server.id)).collect();
         digests.retain(|_, _| !chance_per_mille(&mut self.repairs_random, 30));
+        let repairs = digests.keys().filter_map(|id| self.servers[self.node_of(id)?].repair.as_ref());
+        let builds: Vec<Builds> = repairs.map(|it| it.builds().clone()).collect();
+        if Builds::may_explain(&members, &digests, &builds) {
+            self.record_coverage("differences after a deploy");
+            digests.values_mut().for_each(|digest| digest.is_copy = true);
+        }
         let own = self.servers[leader].id();
         let trusted = keep.or((self.options.mutant == Some(Mutant::RepairTrustsLeader)).then_some(own));
         let is_diverged = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence != 0);

@@ -1,6 +1,7 @@
 //! `/livez` and `/readyz`. Both use local state only, and name no server, because they need no token.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Reply};
@@ -21,6 +22,7 @@ impl Membership {
         let metrics = raft.current_metrics();
         match self.replica.status() {
             status if status != Status::Serving => status,
+            _ if self.replica.is_stop_requested.load(Ordering::Relaxed) => Status::Stopping,
             _ if self.replica.stopping.is_cancelled() || self.departure.stage() != Stage::Staying => {
                 Status::Stopping
             }

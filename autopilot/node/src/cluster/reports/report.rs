@@ -6,6 +6,7 @@ use autopilot::Finding;
 use autopilot::health::MemberReport;
 use autopilot_operator::clock::unix_ms;
 use raft::ServerId;
+use raft::repair::Builds;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::reports::backup_status::BackupStatus;
@@ -32,6 +33,8 @@ pub(crate) struct Report {
     /// Whether its state is known not to be [a copy](raft::digest::Digest::is_copy).
     #[serde(default)]
     pub(crate) is_independent: bool,
+    #[serde(default)]
+    pub(crate) builds: Builds,
     #[serde(default)]
     pub(crate) backup: BackupStatus,
     pub(crate) applied_index: Option<u64>,
@@ -133,6 +136,7 @@ impl Report {
             member,
             is_quarantined,
             is_independent: false,
+            builds: Builds::default(),
             backup,
             applied_index: None,
             is_unreadable: false,

@@ -8,6 +8,7 @@
 pub mod encoding;
 
 pub(crate) mod fields;
+pub(crate) mod notes;
 
 mod client;
 mod command;

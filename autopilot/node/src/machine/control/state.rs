@@ -35,7 +35,7 @@ pub struct ControlState {
     /// The latest ledger that a leader has stored.
     pub ledger: Option<KeptLedger>,
     /// The servers that an operator removed, each with its generation at that time. A restart ends the exclusion.
-    /// While the replicas differ, a further entry, which is no server's id, says which members have which state.
+    /// Entries with a generation of at least 2^63 are no servers, but the node's own notes.
     pub kept_out: Arc<BTreeMap<String, u64>>,
     /// The format in force. Once it is set, release 0.1.0 can read neither log nor snapshots.
     pub format: Option<u32>,

@@ -12,7 +12,7 @@ pub(crate) mod peers_file;
 pub(crate) mod relatives;
 pub(crate) mod report;
 
-mod set_aside;
+pub(crate) mod set_aside;
 pub(crate) mod sides;
 mod summary;
 mod survivors;

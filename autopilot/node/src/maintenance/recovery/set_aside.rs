@@ -1,22 +1,28 @@
 //! Keeps the data of a server that moves to another history. Only an operator deletes it.
 //!
 //! `set-aside-TIME` is a data directory of its own, because the end of the log may hold acknowledged writes that the
-//! server does not know to be committed. `backup.snap` in it has the committed state.
+//! server does not know to be committed. `backup.snap` in it has the committed state. The directory of an
+//! [old leader](old_leader) has only that file.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 
 use autopilot_operator::clock::unix_ms;
 use raft::EntryId;
+use raft::core::SnapshotMeta;
+use tokio_util::sync::CancellationToken;
 
+use crate::cluster::old_leader;
 use crate::cluster::replica::Replica;
-use crate::config::application;
+use crate::config::application::{self, Application};
+use crate::machine::envelope::BeforeRestore;
 use crate::maintenance::backup::archive;
 use crate::system::disk::volume;
 use crate::system::files;
 
 const PREFIX: &str = "set-aside-";
+const BACKUP: &str = "backup.snap";
 /// The directory while it is written.
 const UNFINISHED: &str = "set-aside.tmp";
 
@@ -31,20 +37,53 @@ pub(super) async fn save(replica: &Replica) -> io::Result<PathBuf> {
     replica.budget.make_room(snapshot.0.size).await?;
     let data_dir = std::path::absolute(&replica.config.data_dir)?;
     let (application, stopping) = (replica.application.clone(), replica.stopping.clone());
-    files::unblock(move || {
-        let now = unix_ms();
-        let path = data_dir.join(format!("{PREFIX}{}-{:03}", files::timestamp(now - now % 1000), now % 1000));
-        let unfinished = data_dir.join(UNFINISHED);
-        let write = || {
-            files::remove(&unfinished)?;
-            copy_raft_data(&data_dir, &unfinished, snapshot.0.last)?;
-            archive::write(&unfinished.join("backup.snap"), snapshot, &application, &stopping)?;
-            File::open(&unfinished)?.sync_all()?;
-            files::rename(&unfinished, &path)
+    let fill = move |data_dir: &Path, directory: &Path| {
+        copy_raft_data(data_dir, directory, snapshot.0.last)?;
+        archive::write(&directory.join(BACKUP), snapshot, &application, &stopping)
+    };
+    files::unblock(move || create(&data_dir, |directory| fill(&data_dir, directory))).await
+}
+
+/// Returns the function that keeps an [old leader's](old_leader) state before a snapshot replaces it. A leader that catches up
+/// from the log needs none, because the next comparison finds what the others lack.
+pub(crate) fn for_old_leader(
+    data_dir: &Path,
+    application: &Application,
+    stopping: &CancellationToken,
+) -> BeforeRestore {
+    let (data_dir, application, stopping) = (data_dir.to_owned(), application.clone(), stopping.clone());
+    Box::new(move |machine, last| {
+        if old_leader::load(&data_dir) != Some(last.term) {
+            return;
+        }
+        let fill = |directory: &Path| {
+            let mut state = files::unlinked(directory)?;
+            machine.snapshot()(&mut state)?;
+            let meta = SnapshotMeta { last, size: state.stream_position()?, ..SnapshotMeta::default() };
+            state.rewind()?;
+            archive::write(&directory.join(BACKUP), (meta, Box::new(state)), &application, &stopping)
         };
-        write().inspect_err(|_| drop(files::remove(&unfinished))).map(|()| path)
+        let why = "this server led during a deploy, so the others may lack its last writes";
+        match create(&data_dir, fill) {
+            Ok(path) => tracing::warn!("{why}; its state is in {}", path.display()),
+            Err(error) => tracing::error!(%error, "{why}, but its state cannot be kept"),
+        }
     })
-    .await
+}
+
+/// Returns the new directory. A failure leaves none.
+fn create(data_dir: &Path, fill: impl FnOnce(&Path) -> io::Result<u64>) -> io::Result<PathBuf> {
+    let now = unix_ms();
+    let path = data_dir.join(format!("{PREFIX}{}-{:03}", files::timestamp(now - now % 1000), now % 1000));
+    let unfinished = data_dir.join(UNFINISHED);
+    let write = || {
+        files::remove(&unfinished)?;
+        fs::create_dir(&unfinished)?;
+        fill(&unfinished)?;
+        File::open(&unfinished)?.sync_all()?;
+        files::rename(&unfinished, &path)
+    };
+    write().inspect_err(|_| drop(files::remove(&unfinished))).map(|()| path)
 }
 
 fn copy_raft_data(from: &Path, to: &Path, snapshot: EntryId) -> io::Result<()> {

@@ -1,21 +1,19 @@
 //! Which members have which state, while the replicas differ. It is part of the control state, so every leader knows it
 //! before it decides on a departure.
 //!
-//! It is stored as the exclusion of a server that does not exist, because release 0.1.4 stops at an unknown command or
-//! record. The id is [`PREFIX`] and the groups as JSON, and perhaps [`ACROSS_BUILDS`].
-//! The generation is [`GENERATION_MIN`] plus the comparison's log index.
+//! It is a [note](crate::machine::control::notes) whose text is [`PREFIX`], the groups as JSON, and perhaps [`AFTER_DEPLOY`]. Its
+//! number is the comparison's log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{Configuration, LogIndex, ProposeError, ServerId};
 
+use crate::config::application::Application;
 use crate::machine::control::fields::ID_BYTES_MAX;
-use crate::machine::control::{Control, ControlState};
+use crate::machine::control::{Control, ControlState, notes};
 
 const PREFIX: &str = "distinct states: ";
-const ACROSS_BUILDS: &str = " across builds";
-/// Above that of any server, because the exclusion with the lowest generation is the first to be forgotten.
-const GENERATION_MIN: u64 = 1 << 63;
+const AFTER_DEPLOY: &str = " across builds";
 
 /// The members that have each state. A single group has the state that an operator has chosen, and that the others may still
 /// have to copy.
@@ -25,9 +23,9 @@ pub(crate) struct Difference(pub(crate) Vec<BTreeSet<ServerId>>);
 impl Difference {
     /// Returns the stored difference, as far as it concerns these members.
     pub(crate) fn load(control: &ControlState, members: &Configuration) -> Self {
-        let latest = records(control).max_by_key(|(_, generation)| *generation);
+        let latest = notes::latest(control, PREFIX);
         let mut groups: Vec<BTreeSet<ServerId>> = latest
-            .and_then(|(id, _)| serde_json::from_str(id[PREFIX.len()..].trim_end_matches(ACROSS_BUILDS)).ok())
+            .and_then(|(id, _)| serde_json::from_str(id[PREFIX.len()..].trim_end_matches(AFTER_DEPLOY)).ok())
             .unwrap_or_default();
         let was_open = groups.len() > 1;
         for group in &mut groups {
@@ -41,11 +39,15 @@ impl Difference {
         Self(groups)
     }
 
-    /// Returns whether the stored difference was found between builds.
-    pub(super) fn is_across_builds(control: &ControlState) -> bool {
-        records(control)
-            .max_by_key(|(_, generation)| *generation)
-            .is_some_and(|(id, _)| id.ends_with(ACROSS_BUILDS))
+    /// Returns whether a deploy may have caused the stored difference.
+    pub(super) fn is_after_deploy(control: &ControlState) -> bool {
+        notes::latest(control, PREFIX).is_some_and(|(text, _)| text.ends_with(AFTER_DEPLOY))
+    }
+
+    /// Returns whether the last server with each state must stay a member. A new field alone changes the digest of a state in
+    /// memory, so every deploy that adds one would need an operator.
+    pub(crate) fn holds_servers(control: &ControlState, application: &Application) -> bool {
+        !(application.is_typed_in_memory() && Self::is_after_deploy(control))
     }
 
     /// Returns whether an operator has yet to choose a state.
@@ -88,24 +90,15 @@ impl Difference {
         &self,
         control: &Control,
         index: LogIndex,
-        is_across_builds: bool,
+        is_after_deploy: bool,
     ) -> Result<(), ProposeError> {
-        let (state, generation) = (control.state(), GENERATION_MIN | index.0);
-        let id =
-            (!self.0.is_empty()).then(|| self.encode() + if is_across_builds { ACROSS_BUILDS } else { "" });
-        let latest = records(&state).max_by_key(|(_, generation)| *generation);
-        // A later comparison has overtaken this one.
-        if latest.is_some_and(|(_, stored)| stored > generation) {
+        let suffix = if is_after_deploy { AFTER_DEPLOY } else { "" };
+        let text = (!self.0.is_empty()).then(|| self.encode() + suffix);
+        // A later comparison may have overtaken this one.
+        if notes::latest(&control.state(), PREFIX).is_some_and(|(_, stored)| stored > index.0) {
             return Ok(());
         }
-        // The new record comes first, so that there is always one.
-        if let Some(id) = id.as_deref().filter(|id| latest.is_none_or(|(stored, _)| stored != *id)) {
-            control.exclude_server(id, generation).await?;
-        }
-        for (outdated, _) in records(&state).filter(|(stored, _)| Some(*stored) != id.as_deref()) {
-            control.exclude_server(outdated, 0).await?;
-        }
-        Ok(())
+        notes::replace(control, PREFIX, text.as_deref(), index.0).await
     }
 
     /// If the members do not all fit, the largest groups lose some. Those that remain keep the state.
@@ -113,18 +106,13 @@ impl Difference {
         let mut groups = self.0.clone();
         loop {
             let id = format!("{PREFIX}{}", serde_json::to_string(&groups).expect("texts are always JSON"));
-            if id.len() + ACROSS_BUILDS.len() <= ID_BYTES_MAX {
+            if id.len() + AFTER_DEPLOY.len() <= ID_BYTES_MAX {
                 return id;
             }
             groups.iter_mut().max_by_key(|group| group.len()).and_then(BTreeSet::pop_last);
             groups.retain(|group| !group.is_empty());
         }
     }
-}
-
-fn records(control: &ControlState) -> impl Iterator<Item = (&str, u64)> {
-    let exclusions = control.kept_out.iter().map(|(id, generation)| (id.as_str(), *generation));
-    exclusions.filter(|(id, generation)| id.starts_with(PREFIX) && *generation >= GENERATION_MIN)
 }
 
 #[cfg(test)]
@@ -172,7 +160,7 @@ mod tests {
         let members =
             Configuration::new(ids.iter().map(|id| Server::voter(id.clone(), id.as_str())).collect());
         let difference = Difference([&ids[..99], &ids[99..]].map(|it| it.iter().cloned().collect()).into());
-        let command = ControlCommand::KeepOut { id: difference.encode(), life: GENERATION_MIN };
+        let command = ControlCommand::KeepOut { id: difference.encode(), life: 1 << 63 };
         let (mut state, mut restored) = (ControlState::default(), ControlState::default());
         state.apply(1, ControlCommand::decode(&command.encode()).expect("a command"));
         for record in state.records() {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
-use raft::Raft;
-use raft::repair::{Repair, Verdict};
+use raft::repair::{Builds, Repair, Verdict};
+use raft::{LogIndex, Raft};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::record;
@@ -37,12 +37,16 @@ pub(crate) struct Repairer {
 }
 
 impl Repairer {
-    pub(crate) fn new(Replica { config, raft, .. }: &Replica, check_interval: Duration) -> (Self, Inbox) {
-        let repair = Repair::new(
+    pub(crate) fn new(
+        Replica { application, config, raft, .. }: &Replica,
+        check_interval: Duration,
+    ) -> (Self, Inbox) {
+        let mut repair = Repair::new(
             check_interval * CHECKS_PER_COMPARISON,
             record::load(&config.data_dir),
             archive::newest_snapshot(raft),
         );
+        repair.started(application.compute_build_id(), raft.current_metrics().start_index > LogIndex::ZERO);
         let (sender, requests) = mpsc::channel(QUEUED_MAX);
         let (published, state) = watch::channel(repair);
         (Self { raft: raft.clone(), requests: sender, state }, Inbox { requests, published })
@@ -63,6 +67,10 @@ impl Repairer {
 
     pub(crate) fn is_copy(&self) -> bool {
         self.state.borrow().is_copy(self.raft.current_metrics().restored_index)
+    }
+
+    pub(crate) fn builds(&self) -> Builds {
+        self.state.borrow().builds().clone()
     }
 
     /// Returns whether the request was accepted, once it has taken effect.

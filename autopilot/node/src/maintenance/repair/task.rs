@@ -1,7 +1,6 @@
 //! Drives the repair core: feeds it what this server observes, and performs its effects.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot::Supervisor;
@@ -59,7 +58,7 @@ pub(crate) async fn run(
             Some(request) = inbox.requests.recv() => (Some(request), None),
             Some(done) = task.work.join_next() => (None, done.ok().flatten()),
         };
-        let mut effects = observe(&task.replica, &mut repair).await;
+        let mut effects = observe(&task.replica, &mut repair);
         match done {
             Some(Done::Verified(succeeded)) => repair.verified(succeeded),
             Some(Done::Rebuilt(result)) => repair
@@ -68,7 +67,7 @@ pub(crate) async fn run(
         }
         let response =
             request.map(|(request, reply)| (task.accept(request, &mut repair, &mut effects), reply));
-        effects.extend(observe(&task.replica, &mut repair).await);
+        effects.extend(observe(&task.replica, &mut repair));
         inbox.published.send_replace(repair.clone());
         for effect in effects {
             task.perform(effect).await;
@@ -82,16 +81,15 @@ pub(crate) async fn run(
 /// Records the snapshot that a stopping server has taken, so that the next start does not take it for a copy.
 pub(crate) async fn store_final_record(replica: &Replica, repairer: &Repairer) {
     let mut repair = repairer.state.borrow().clone();
-    if let Some(Effect::Store(record)) = observe(replica, &mut repair).await.into_iter().next() {
+    if let Some(Effect::Store(record)) = observe(replica, &mut repair).into_iter().next() {
         store(replica, record).await;
     }
 }
 
-async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
+fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
     let raft = &replica.raft;
     let ClusterClient { members, reports, .. } = &*replica.cluster;
     let is_blocked = replica.progress.blocked.lock().is_some();
-    let build = if is_blocked || repair.quarantine().is_some() { replica.build_id().await } else { 0 };
     let condition = |id: &ServerId| {
         let process = members.member(id.as_str()).map_or(0, |member| member.generation());
         let mut condition = MemberCondition { process, ..MemberCondition::default() };
@@ -106,11 +104,9 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
     let mut effects = Vec::new();
     let conditions = metrics.configuration.all_servers().map(|server| condition(&server.id));
     let others = metrics.configuration.all_servers().map(|it| it.id.clone()).filter(|id| id != raft.id());
-    let is_early = replica.progress.format() < replica.application.format;
     let view = View {
         now: raft.now(),
         unix_ms: unix_ms(),
-        build,
         snapshot: EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index },
         restored: metrics.restored_index,
         superseded: metrics
@@ -121,7 +117,6 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
         digest_pause: replica.progress.pauses.digest.get(),
         digest_scan: replica.progress.pauses.digest_scan.get(),
         blocked: is_blocked.then(|| others.collect()),
-        is_unproven: replica.progress.has_early_commands.fetch_and(is_early, Ordering::AcqRel),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),
     };
     repair.observe(view, &mut effects);

@@ -10,13 +10,13 @@
 //! * They are a quorum of the voters.
 //! * They hold at least two independent states, and more than half of all independent states, counting one for each voter
 //!   that sent no digest. A state that was copied since the last agreement is no second opinion: if n3 has just copied the
-//!   state of n1, the two do not outvote n2. Nor is that of a quarantined server, or of a build that ran ahead of its format.
-//! * One of them runs the same executable as the server that differs.
+//!   state of n1, the two do not outvote n2. Nor is that of a quarantined server.
+//! * They include a server of each build, and no member's build has changed since the last agreement.
 //!
 //! Any other difference raises the finding `replicas-differ`. The cluster then stores which members have which state (see
 //! `difference`), so that every leader keeps the last one with each. That lasts until a comparison finds no difference, or the
-//! members with all other states are forced out. Once a difference was found between two builds, no majority overrules the
-//! others, even after all servers have been upgraded.
+//! members with all other states are forced out. A state in memory is not kept in this way after a deploy, because a new field
+//! alone changes its digest.
 //!
 //! A server whose database cannot be read can be rebuilt too.
 
@@ -31,7 +31,7 @@ use axum::http::Method;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::digest::{Digest, Verdict};
-use raft::repair::{self, Comparison};
+use raft::repair::{self, Builds, Comparison};
 use raft::{Configuration, DigestError, LogIndex, Role, ServerId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -52,10 +52,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A copy does not end a difference that a new field causes, so the advice for different builds has a second way out.
-const CHOOSE_ACROSS_BUILDS: &str = "choose the state to keep, by stale reads against each side, because a new field alone \
-    also changes the digest; if the build that stays has all the data, upgrade the other servers, or remove them, the last one \
-    with `autopilot leave --force` or, if it is down, `operator raft remove-peer --force`; otherwise fix that build or stop the \
-    writes, and run: autopilot operator raft verify --keep NAME";
+const CHOOSE_ACROSS_BUILDS: &str = "a new field alone also changes the digest, so compare each side with stale reads; if the \
+    build that stays has all the data, finish the deploy, and remove a server that is held back with `autopilot leave --force` \
+    or, if it is down, `operator raft remove-peer --force`; otherwise fix that build or stop the writes, and run: autopilot \
+    operator raft verify --keep NAME";
 const CHOOSE: &str = "choose the state to keep, by stale reads against each side; fix apply \
     if it is not deterministic, and run: autopilot operator raft verify --keep NAME";
 
@@ -77,7 +77,7 @@ struct Warnings {
     timed_out: BTreeSet<String>,
 }
 
-type Digests = BTreeMap<ServerId, Result<Digest, NoDigest>>;
+type Digests = BTreeMap<ServerId, Result<(Digest, Builds), NoDigest>>;
 
 /// Why the leader has no digest from a member.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +99,10 @@ enum DigestResponse {
     Digest(u64, u64),
     /// Sent only if the request has the flag `failure`.
     Failed { failure: String },
+}
+
+fn known(digests: &Digests) -> BTreeMap<ServerId, Digest> {
+    digests.iter().filter_map(|(id, it)| Some((id.clone(), it.as_ref().ok()?.0))).collect()
 }
 
 impl Verifier {
@@ -130,9 +134,11 @@ impl Verifier {
         Difference::load(&self.replica.control.state(), &self.replica.raft.configuration().configuration)
     }
 
-    /// The servers of one build may all be wrong, and stay so after an upgrade. So their majority overrules nobody.
-    fn awaits_choice(&self) -> bool {
-        self.difference().is_open() && Difference::is_across_builds(&self.replica.control.state())
+    /// Returns whether a deploy may have caused a difference, which no majority may then settle.
+    fn is_after_deploy(&self, configuration: &Configuration, digests: &Digests) -> bool {
+        let members: Vec<Builds> = digests.values().flatten().map(|(_, builds)| builds.clone()).collect();
+        (self.difference().is_open() && Difference::is_after_deploy(&self.replica.control.state()))
+            || Builds::may_explain(configuration, &known(digests), &members)
     }
 
     fn describe_difference(&self) -> Option<String> {
@@ -145,9 +151,11 @@ impl Verifier {
         // A member that does not respond may have another build.
         let builds: BTreeSet<_> =
             groups.iter().flatten().map(|id| cluster.reports.get(id)?.member.build).collect();
+        let is_held = Difference::holds_servers(&self.replica.control.state(), &self.replica.application);
         Some(format!(
-            "the states differ ({}), so the last server with each departs only by force; {}",
+            "the states differ ({}){}; {}",
             groups.iter().map(names).collect::<Vec<_>>().join(" / "),
+            if is_held { ", so the last server with each departs only by force" } else { "" },
             if builds.len() > 1 { CHOOSE_ACROSS_BUILDS } else { CHOOSE }
         ))
     }
@@ -184,12 +192,14 @@ impl Verifier {
             (server.id.clone(), digest.unwrap_or(Err(NoDigest::TimedOut(timeout))))
         });
         let digests: Digests = join_all(requests).await.into_iter().collect();
-        let Comparison { result, verdicts } = self.compare(&configuration, index, &digests, keep).await?;
+        let is_after_deploy = self.is_after_deploy(&configuration, &digests);
+        let Comparison { result, verdicts } =
+            self.compare(&configuration, index, &digests, keep, is_after_deploy).await?;
         let verification = self.describe(index, &digests, &result);
         self.record_warnings(term, &digests, &verification);
         // This precedes the verdicts, which may quarantine this leader. A failure does not hold them back, because one may
         // release it.
-        let stored = self.store_difference(index, &digests, &result, keep.is_some()).await;
+        let stored = self.store_difference(index, &digests, &result, keep.is_some(), is_after_deploy).await;
         let running = digests
             .keys()
             .filter(|id| self.replica.cluster.live_peer(id).is_some() || verdicts.contains_key(id));
@@ -215,21 +225,20 @@ impl Verifier {
         digests: &Digests,
         result: &Verdict,
         has_chosen: bool,
+        is_after_deploy: bool,
     ) -> Result<(), ApiError> {
         let mut states = BTreeMap::new();
         for (id, digest) in digests {
             if matches!(result, Verdict::Diverged(ids) if ids.contains(id)) {
                 states.insert(id.clone(), None);
-            } else if let Ok(digest) = digest {
+            } else if let Ok((digest, _)) = digest {
                 states.insert(id.clone(), Some(digest.state));
             }
         }
         let before = self.difference();
         let after =
             if *result == Verdict::Agree { Difference::default() } else { before.after(&states, has_chosen) };
-        let builds: BTreeSet<_> = digests.values().flatten().map(|digest| digest.program).collect();
-        let is_across_builds = builds.len() > 1 || self.awaits_choice();
-        after.store(&self.replica.control, index, is_across_builds).await.map_err(|error| {
+        after.store(&self.replica.control, index, is_after_deploy).await.map_err(|error| {
             ApiError::OutcomeUnknown(format!(
                 "the result was not stored: {error}; it is safe to repeat the command"
             ))
@@ -246,14 +255,12 @@ impl Verifier {
         index: LogIndex,
         digests: &Digests,
         keep: Option<&ServerId>,
+        is_after_deploy: bool,
     ) -> Result<Comparison, ApiError> {
         let cluster = &self.replica.cluster;
-        let awaits_choice = self.awaits_choice();
-        let mut known = BTreeMap::new();
-        for (id, digest) in digests {
-            if let Ok(digest) = digest {
-                known.insert(id.clone(), digest.copied(digest.is_copy || awaits_choice));
-            }
+        let mut known = known(digests);
+        for digest in known.values_mut() {
+            digest.is_copy |= is_after_deploy;
         }
         let comparison =
             Comparison::new(&cluster.id, configuration, index, &known, keep).map_err(|reason| {
@@ -294,13 +301,14 @@ impl Verifier {
 
     /// A quarantined member counts like a copy. Otherwise a majority that an operator has overruled would confirm itself at the
     /// next comparison, and end its own quarantine.
-    async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, NoDigest> {
+    async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<(Digest, Builds), NoDigest> {
         let raft = &self.replica.raft;
         let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
         if id == own {
             let (build_id, state) = self.own_digest(index).await?;
             let is_quarantined = raft.current_metrics().quarantined;
-            return Ok(Digest::new(build_id, state).copied(is_quarantined || self.repairer.is_copy()));
+            let digest = Digest::new(build_id, state).copied(is_quarantined || self.repairer.is_copy());
+            return Ok((digest, self.repairer.builds()));
         }
         let unavailable = |text: &str| NoDigest::Unavailable(text.to_owned());
         let peer = self.replica.cluster.live_peer(id).ok_or_else(|| unavailable("it is down"))?;
@@ -316,9 +324,11 @@ impl Verifier {
             Err(text) => return Err(NoDigest::Unavailable(text)),
         };
         // The report must be newer than the digest, because the state may just have been copied.
-        let report = fetch(&self.replica.cluster, id).await;
-        let is_independent = report.is_some_and(|it| it.is_independent && !it.is_quarantined);
-        Ok(Digest::new(build_id, state).copied(!is_independent))
+        let digest = Digest::new(build_id, state);
+        Ok(match fetch(&self.replica.cluster, id).await {
+            Some(report) => (digest.copied(!report.is_independent || report.is_quarantined), report.builds),
+            None => (digest.copied(true), Builds { has_changed: true, ..Builds::default() }),
+        })
     }
 
     /// Returns the build id and the hash of the state.
@@ -333,7 +343,7 @@ impl Verifier {
             DigestError::Failed(_) => NoDigest::Failed(error.to_string()),
             _ => NoDigest::Unavailable(error.to_string()),
         })?;
-        Ok((self.replica.build_id().await.into(), state))
+        Ok((self.replica.application.compute_build_id().into(), state))
     }
 
     /// Returns whether the member has accepted its verdict.
@@ -377,7 +387,7 @@ impl Verifier {
             server.diverged = matches!(verdict, Verdict::Diverged(ids) if ids.contains(id));
             diverged.extend(server.diverged.then(|| server.node.clone()));
             match digest {
-                Ok(digest) => {
+                Ok((digest, _)) => {
                     server.digest = format!("{:016x}", digest.state);
                     server.build = format!("{:08x}", digest.program);
                     groups.entry(digest.state).or_default().push(server.node.clone());
@@ -416,7 +426,7 @@ impl Verifier {
             _ => (
                 notes::NO_MAJORITY,
                 format!(
-                    "{differ}, because no majority agrees, not counting fresh copies or servers that were upgraded under writes; {CHOOSE}"
+                    "{differ}, because no majority agrees without fresh copies, or a build has changed since the last agreement; {CHOOSE}"
                 ),
             ),
         };

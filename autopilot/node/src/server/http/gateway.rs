@@ -101,7 +101,19 @@ impl NodeGateway {
                 Consistency::Stale => self.read_stale(call, endpoint).await,
                 consistency => self.read_current(call, endpoint, consistency).await,
             },
-            _ => leader.at_leader(call, endpoint).await,
+            _ => self.at_leader(call, endpoint).await,
+        }
+    }
+
+    /// A long poll does not delay a stop.
+    async fn at_leader(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let reply = self.membership.cluster.leader.at_leader(call, endpoint);
+        tokio::select! {
+            biased;
+            reply = reply => reply,
+            () = self.membership.replica.closing.cancelled(), if is_long_poll(call) => {
+                Err(ApiError::Unavailable("this server is shutting down".to_owned()))
+            }
         }
     }
 
@@ -111,7 +123,7 @@ impl NodeGateway {
         endpoint: &Endpoint,
         consistency: Consistency,
     ) -> Result<Reply, ApiError> {
-        let ClusterClient { leader, raft, .. } = &*self.membership.cluster;
+        let raft = &self.membership.cluster.raft;
         if let Some(watch) = Watch::of(call) {
             return self.watches.serve(watch, call, endpoint).await;
         }
@@ -131,7 +143,7 @@ impl NodeGateway {
                 reply => return reply,
             }
         }
-        leader.at_leader(call, endpoint).await
+        self.at_leader(call, endpoint).await
     }
 
     async fn read_stale(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
@@ -224,6 +236,10 @@ impl Gateway for NodeGateway {
     fn is_short_of_memory(&self) -> bool {
         self.membership.replica.memory.is_contended()
     }
+}
+
+fn is_long_poll(call: &Call) -> bool {
+    call.method == Method::GET && call.wait().is_ok_and(|wait| !wait.is_zero())
 }
 
 /// A token's `read` and `write` prefixes apply to the path without its leading slash.

@@ -12,6 +12,6 @@ mod watches;
 
 pub(crate) use admission::Admission;
 pub(crate) use gateway::NodeGateway;
-pub(crate) use server::serve;
+pub(crate) use server::{Stop, serve};
 pub use standalone::ApiServer;
 pub(crate) use watches::{Source, Watch};

@@ -44,33 +44,50 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a write to a client may stall.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Serves until `stop`, then gives in-flight requests a moment to finish.
-pub(crate) async fn serve(
-    listener: TcpListener,
-    router: Router,
-    security: Arc<Security>,
-    stop: CancellationToken,
-) {
+/// How long open connections are still served after the port has closed. A request may be on its way, and its response tells
+/// the client not to send another.
+const LINGER: Duration = Duration::from_millis(100);
+/// How long the last responses may take to be sent.
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The stages in which a port stops serving.
+#[derive(Clone, Default)]
+pub(crate) struct Stop {
+    /// Closes the port.
+    closing: CancellationToken,
+    /// Closes the idle connections, [`LINGER`] later.
+    lingered: CancellationToken,
+    /// Ends the wait for the requests.
+    stopping: CancellationToken,
+    /// The running handlers. It is closed once no further request is read.
+    pub(crate) requests: TaskTracker,
+}
+
+impl Stop {
+    pub(crate) fn new(closing: &CancellationToken, stopping: &CancellationToken) -> Self {
+        Self { closing: closing.clone(), stopping: stopping.clone(), ..Self::default() }
+    }
+}
+
+pub(crate) async fn serve(listener: TcpListener, router: Router, security: Arc<Security>, stop: Stop) {
     let connections = TaskTracker::new();
     let mut limiter = Limiter::new(security.capacity.sizes.connections);
     let _ = SockRef::from(&listener).listen(BACKLOG);
-    loop {
+    let mut backlog = BACKLOG;
+    while backlog > 0 {
         let accepted = tokio::select! {
+            // Closing the port would reset the connections that wait in its backlog.
+            biased;
             accepted = accept(&listener, &mut limiter) => accepted,
-            () = stop.cancelled() => break,
+            () = stop.closing.cancelled() => break,
         };
+        backlog -= i32::from(stop.closing.is_cancelled());
         match accepted {
             Ok((stream, from, slot)) => {
-                let connection = handle_connection(
-                    stream,
-                    from,
-                    Arc::clone(&security),
-                    router.clone(),
-                    slot,
-                    stop.clone(),
-                );
-                connections.spawn(connection);
+                let (security, stop) = (Arc::clone(&security), stop.clone());
+                connections.spawn(handle_connection(stream, from, security, router.clone(), slot, stop));
             }
+            Err(_) if stop.closing.is_cancelled() => break,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -79,7 +96,11 @@ pub(crate) async fn serve(
     }
     drop(listener);
     connections.close();
-    let _ = tokio::time::timeout(Duration::from_secs(2), connections.wait()).await;
+    stop.stopping.run_until_cancelled(tokio::time::timeout(LINGER, connections.wait())).await;
+    stop.lingered.cancel();
+    stop.requests.close();
+    stop.stopping.cancelled().await;
+    let _ = tokio::time::timeout(SEND_TIMEOUT, connections.wait()).await;
 }
 
 async fn accept(listener: &TcpListener, limiter: &mut Limiter) -> io::Result<(TcpStream, IpAddr, Slot)> {
@@ -97,13 +118,13 @@ async fn handle_connection(
     security: Arc<Security>,
     router: Router,
     slot: Slot,
-    stop: CancellationToken,
+    stop: Stop,
 ) {
     let connected = security.limits.connected(from, Instant::now());
     let accepted = tokio::select! {
         // Boxed, or every connection would keep the room for a TLS handshake.
         accepted = Box::pin(accept::open(stream, from, security.certificates.as_deref())) => accepted,
-        () = stop.cancelled() => Err(io::ErrorKind::Interrupted.into()),
+        () = stop.lingered.cancelled() => Err(io::ErrorKind::Interrupted.into()),
         () = async { slot.connection.evicted.cancelled().await; slot.connection.stalled().await } => {
             Err(io::ErrorKind::TimedOut.into())
         }
@@ -135,7 +156,7 @@ async fn serve_connection(
     refuse: impl Fn(&mut Request<Incoming>) -> Option<Reply>,
     on_full: impl Fn(),
     slot: Slot,
-    stop: CancellationToken,
+    stop: Stop,
 ) {
     let mut builder = http1::Builder::new();
     // Title-case header names as Go does: some clients match them exactly.
@@ -147,12 +168,14 @@ async fn serve_connection(
     let stream =
         TokioIo::new(WriteTimeout { stream, deadline: None, connection: Arc::clone(&slot.connection) });
     let router = TowerToHyperService::new(router);
-    let (slot, router, on_full) = (&slot, &router, &on_full);
+    let (slot, router, on_full, stop) = (&slot, &router, &on_full, &stop);
     let service = service_fn(|mut request: Request<Incoming>| {
         slot.connection.mark_busy();
         let is_privileged = connection_limit::is_privileged(&request);
         let refusal = refuse(&mut request);
+        let running = stop.requests.token();
         async move {
+            let _running = running;
             let served = refusal.is_some() || slot.admits(is_privileged).await;
             let mut response = match refusal {
                 Some(refusal) => Ok(refusal.into_response()),
@@ -163,7 +186,7 @@ async fn serve_connection(
                 }
             };
             if let Ok(response) = &mut response
-                && (!served || slot.is_near_limit())
+                && (!served || slot.is_near_limit() || stop.closing.is_cancelled())
             {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
@@ -174,7 +197,7 @@ async fn serve_connection(
     let mut connection = pin!(builder.serve_connection(stream, service));
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        () = stop.cancelled() => {
+        () = stop.lingered.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -332,7 +355,7 @@ mod tests {
         tokio::spawn(async move {
             loop {
                 let (stream, _, slot) = accept(&listener, &mut limiter).await.expect("a connection");
-                let (router, never) = (router.clone(), CancellationToken::new());
+                let (router, never) = (router.clone(), Stop::default());
                 tokio::spawn(serve_connection(
                     stream,
                     router,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use autopilot_operator::http::{self, ApiError, Call, Endpoint, Gateway, Reply};
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 
 use super::access::if_permitted;
 use super::unsupported;
@@ -78,7 +77,7 @@ impl ApiServer {
         let router = http::router(endpoints, &gateway)
             .merge(autopilot_operator::web_ui())
             .fallback(async || UNSUPPORTED);
-        super::server::serve(listener, router, Arc::clone(&self.security), CancellationToken::new())
+        super::server::serve(listener, router, Arc::clone(&self.security), super::server::Stop::default())
     }
 }
 

@@ -25,6 +25,7 @@ use thiserror::Error;
 use super::ledger_age::{LedgerArrival, with_age};
 use super::own_promoter::configured;
 use crate::cluster::reports::store::Reports;
+use crate::config::application::Application;
 use crate::machine::control::encoding::Outcome;
 use crate::machine::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 use crate::maintenance::repair::difference::Difference;
@@ -37,6 +38,7 @@ const GOSSIP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 /// The node's interface to autopilot.
 pub(crate) struct Integration {
+    pub(crate) application: Application,
     pub(crate) control: Control,
     pub(crate) members: Members,
     pub(crate) raft: Raft,
@@ -135,9 +137,9 @@ impl ApplicationIntegration for Integration {
     async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
         let mut reports = self.reports.for_autopilot();
         // A new leader has polled no member yet, not even itself, but it has applied all earlier entries.
-        let Difference(groups) =
-            Difference::load(&self.control.state(), &self.raft.configuration().configuration);
-        if !groups.is_empty() {
+        let state = self.control.state();
+        let Difference(groups) = Difference::load(&state, &self.raft.configuration().configuration);
+        if !groups.is_empty() && Difference::holds_servers(&state, &self.application) {
             reports.entry(self.raft.id().clone()).or_default().distinct_states = groups;
         }
         reports

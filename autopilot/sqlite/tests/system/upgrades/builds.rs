@@ -32,6 +32,8 @@ pub(super) const INVALID: u32 = 1_000_001;
 pub(super) const RARE: u32 = 1_000_002;
 /// It is within the budget only of the thrifty build.
 pub(super) const EXPENSIVE: u32 = 1_000_003;
+/// The old build accepts it at once, and the new ones reject it a little later.
+pub(super) const ONLY_OLD: u32 = 1_000_004;
 const OVER_BUDGET: &str = "over the budget";
 /// From here on, a command takes long, and two thirds of the budget.
 pub(super) const LARGE: u32 = 2_000_000;
@@ -55,12 +57,13 @@ const fn required_format(build: u8, number: u32) -> u32 {
 
 /// Returns the number to store.
 fn work(build: u8, number: u32) -> Result<u32, Rejected> {
-    if number >= LARGE {
+    if number >= LARGE || (number == ONLY_OLD && build != OLD) {
         std::thread::sleep(Duration::from_millis(700));
     }
     let error = match build {
         CORRECTED => return Ok(number + 500_000),
         OLD if number == EXPENSIVE => Error::reject(OVER_BUDGET),
+        CAREFUL if number == ONLY_OLD => rusqlite::Error::QueryReturnedNoRows.into(),
         _ if number != INVALID => return Ok(number),
         OLD => Error::reject("no such number"),
         _ => rusqlite::Error::QueryReturnedNoRows.into(),

@@ -4,6 +4,7 @@
 //! together cover every event. `UPGRADES=all` runs all cases, and `UPGRADES=N,M` those with these numbers.
 
 mod builds;
+mod deploys;
 mod results;
 
 use std::collections::BTreeMap;

@@ -7,12 +7,12 @@ use super::builds::{Build, CAREFUL, CORRECTED, EXPENSIVE, INVALID, OLD, THRIFTY}
 use super::{InFile, InSqlite, Server, wait_for_status};
 use crate::{http, start};
 
-async fn write<B: Build>(node: &Node<B>, number: u32) {
+pub(super) async fn write<B: Build>(node: &Node<B>, number: u32) {
     wait_until("a write", async || node.write(number).await).await;
 }
 
 /// Returns the distinct numbers once the server serves. A write that timed out may have been repeated.
-async fn read<B: Build>(node: &Node<B>) -> Vec<u32> {
+pub(super) async fn read<B: Build>(node: &Node<B>) -> Vec<u32> {
     let mut numbers = None;
     wait_until("a read", async || {
         numbers = node.numbers().await;

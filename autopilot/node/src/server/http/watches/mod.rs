@@ -145,7 +145,7 @@ impl Watches {
             reply = follow => reply,
             _ = wait_for(&mut histories, |it| it.histories != first.histories) => read().await,
             () = cut_off => Err(ApiError::NoLeader),
-            () = self.replica.stopping.cancelled() => Err(ApiError::Unavailable("this server is shutting down".to_owned())),
+            () = self.replica.closing.cancelled() => Err(ApiError::Unavailable("this server is shutting down".to_owned())),
         }
     }
 
