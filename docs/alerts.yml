@@ -93,6 +93,21 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} reports differing states that no rebuild has resolved'
           action: Run "autopilot operator raft verify", and read the notes of "autopilot operator autopilot health".
+      # Each side reports the other, so it does not matter which of them is scraped.
+      - alert: TwoSidesServe
+        expr: max by (job) (autopilot_other_side_serves) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Two sides of {{ $labels.job }} serve, and each lacks the writes of the other
+          action: Read the notes of "autopilot operator autopilot health", and run "autopilot operator raft keep" against the side that you want.
+      - alert: OtherSideRemains
+        expr: max by (job) (autopilot_findings{code="related-cluster"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Servers from the other side of a recovery of {{ $labels.job }} have not rejoined
+          action: Follow the note related-cluster of "autopilot operator autopilot health".
       - alert: BackupOverdue
         expr: min by (job) (autopilot_backup_overdue) == 1
         for: 5m

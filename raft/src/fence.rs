@@ -1,45 +1,44 @@
 //! Decides which of two sides continues. It reads no clock and does no I/O.
 //!
 //! A recovery or rolled-back disks can leave two *sides*, whose logs begin alike and then differ. A *fence* stops one of
-//! them: its servers keep their data, but do not lead, vote or acknowledge. When servers meet, each shows its [`Side`], with
-//! the [`History`] of its log, and [`Side::after_meeting`] gives the verdict.
+//! them: its servers keep their data, but do not lead, vote or acknowledge. In a *meeting*, two servers show each other their
+//! [`Side`], with the [`History`] of the log, and [`Side::after_meeting`] sets the fences. Two sides are *undecided* once
+//! only an operator may fence one of them.
 //!
 //! The application passes the result of `Raft::side` to `Raft::meet` of other servers, at least of those in
-//! `Metrics::rivals`, and calls `Raft::record_acknowledgements`. `autopilot-node` records them when it meets a related
-//! cluster, after a leave, and every 30 s while the log grows. Without meetings, a server is fenced once a member refuses it
+//! `Metrics::rivals`, and calls `Raft::record_acknowledgements`. `autopilot-node` records them when it meets another side,
+//! after a leave, and every 30 s while the log grows. Without meetings, a server is fenced once a member refuses it
 //! as part of a cluster that [replaces](Side::replaces) its own; a node first waits 30 s for a meeting.
 //!
-//! # The verdict
+//! # Which side is fenced
 //!
 //! The first row that applies decides. A node considers a [`Contact`] to have lasted after 10 s.
 //!
-//! | [`Reason`] | condition | fenced side |
-//! |---|---|---|
-//! | `Chosen` | an operator has [kept](Side::kept) one side; the latest choice counts | the other, and every other that parts at the same index |
-//! | `Copy` | the original has a quorum by the time the contact has lasted, and its log records that the recovered server stored later entries or had left | the recovered one |
-//! | `Recovered` | the recovered side has had a leader, and the original meets it at a known address. A server that a later recovery has fenced counts too | the original |
-//! | `Moved` | the original has a quorum, and the recovery took place at a new address or has never had a leader | the recovered one, once the contact has lasted |
+//! | [`Reason`] | condition | fenced side | undecided instead if that side has a quorum, and |
+//! |---|---|---|---|
+//! | `Chosen` | an operator has [kept](Side::kept) one side; the latest choice counts | the other, and every other that parts at the same index | |
+//! | `Copy` | the original has a quorum by the time the contact has lasted, and its log records that the recovered server stored later entries or had left | the recovered one | has a client's write |
+//! | `Recovered` | the recovered side has had a leader, and the original meets it at a known address. A server that a later recovery has fenced counts too | the original | has acknowledged a client's write since the split, and since its servers last started |
+//! | `Moved` | the original has a quorum, the recovered side has never had a leader, and the contact has lasted | the recovered one | has got a leader meanwhile |
 //!
 //! The third row requires a leader and a known address, because a copy of a disk that is recovered for a test must not stop
 //! production. After a rejoin, the addresses of the side that the server [has left](Side::has_left) no longer count as known.
+//! A quorum that has only met a recovery at a new address is undecided once the contact has lasted.
 //!
 //! Terms, random ids and the age of a process say nothing about which side has the writes. So without proof there is no
 //! fence, as after a rollback or two separate recoveries, and each side that has a quorum serves. A rollback is noticed
 //! reliably if there have been at most 256 leaders since. A server that crashes forgets that its last entries were
 //! committed, so a rollback of only those goes unnoticed, and a count of its entries or writes may be a range.
 //!
-//! # Sides in use
+//! # Undecided sides
 //!
-//! **No verdict stops a side that has a quorum and is *in use***, unless it is a proven copy of a side that is in use too.
-//! Such a side withholds the fence, and the two are *undecided*. Its server logs an error, lists the other side in
-//! `Metrics::undecided`, and as a leader appends a barrier that tells its followers. Both sides then serve, until
-//! [`Side::kept`] or `Raft::supersede` fences one.
+//! A server that withholds a fence logs an error, lists the other side in `Metrics::undecided`, and as a leader appends a barrier
+//! that tells its followers. Both sides then serve, until [`Side::kept`] or `Raft::supersede` fences one.
 //!
-//! * A recovered side is in use once it has a client's write. Entries from before release 0.1.5 count as writes.
-//! * The original is in use if it has acknowledged one since the split, and since its servers last started. An election, or
-//!   one server that is cut off, does not end that. A server without a leader for 25 election timeouts no longer counts.
-//! * Every command is a write, except those that autopilot and the node write by themselves, with the extensions `APLEDGR1`,
-//!   `APc1` or `APi1`. A restore is one too. Small commands that a node packs into one entry count as one.
+//! A side is *in use* if it has the writes that the table names. Every command is a client's write, except those that autopilot
+//! and the node write by themselves, with the extensions `APLEDGR1`, `APc1` or `APi1`. A restore is one too, and so is every entry
+//! from before release 0.1.5. Small commands that a node packs into one entry count as one. An election, or one server that is cut
+//! off, does not end the original's use, but a server without a leader for 25 election timeouts no longer knows of it.
 //!
 //! Addresses and timers can only guess which side is right. A wrong guess against an idle side costs nothing, but one
 //! against a side with clients stops them, and then serves old data. Letting the side with more writes win would be another
@@ -75,9 +74,6 @@ pub struct Fence {
     pub reason: Reason,
     /// Where they part; `None` if only their ids were compared.
     pub split: Option<Split>,
-    /// For [`Reason::Copy`], whether the original was in use.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_original_in_use: bool,
 }
 
 /// Why a cluster is fenced, from the weakest reason to the strongest.
@@ -85,7 +81,8 @@ pub struct Fence {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Reason {
-    /// The other cluster has a quorum. This one was recovered at an address unknown to it, or has never had a leader.
+    /// The other cluster has a quorum, and this one has never had a leader. Before release 0.1.6, a recovery at a new address
+    /// was fenced for this reason too.
     Moved,
     /// It was replaced by a recovery, at a member's or a join address.
     Recovered,
@@ -236,7 +233,7 @@ impl Split {
 
 impl Fence {
     pub(crate) const fn recovered(fenced: ClusterId, continues: ClusterId) -> Self {
-        Self { fenced, continues, reason: Reason::Recovered, split: None, is_original_in_use: false }
+        Self { fenced, continues, reason: Reason::Recovered, split: None }
     }
 
     /// Whether both sides have the same cluster id.
@@ -331,8 +328,11 @@ impl Side {
     /// Whether this side was recovered from `cluster`, and has had a leader since. No other recovery stops a cluster.
     #[must_use]
     pub fn replaces(&self, cluster: ClusterId) -> bool {
-        let has_led = self.has_leader || self.uncommitted > Some(0) || !self.history.ends_with_recovery();
-        has_led && self.descends_from(cluster)
+        self.has_had_leader() && self.descends_from(cluster)
+    }
+
+    fn has_had_leader(&self) -> bool {
+        self.has_leader || self.uncommitted > Some(0) || !self.history.ends_with_recovery()
     }
 
     /// The cluster that has replaced `cluster`, as far as this side shows. A fenced side still shows that, unless it was
@@ -419,6 +419,11 @@ impl Side {
                 _ => {}
             }
         }
+        if let Some(fence) = other.fence_of_earlier_release().filter(|it| it.fenced == own)
+            && !self.undecided.contains(&fence.continues)
+        {
+            fence.clone().merge_into(&mut self.fences, own);
+        }
         // The strongest comes first, so that no fence is withheld that would not have counted.
         let mut fences = Vec::from_iter(other.fences.iter().cloned().chain(self.decide(other, contact)));
         fences.sort_by_key(|it| std::cmp::Reverse(it.reason));
@@ -426,13 +431,35 @@ impl Side {
         let may_have_quorum = self.has_leader || other.history.cluster() == Some(own);
         for fence in fences {
             match fence.is_disproved_by(&self.history) {
-                true if self.has_leader => self.adopt(self.against_copy(fence), own, may_have_quorum),
+                true if self.has_leader => self.adopt(fence.reversed(Reason::Copy), own, may_have_quorum),
                 // An election must not be mistaken for the loss of the quorum.
                 true if !contact.has_lasted => {}
                 _ => self.adopt(fence, own, may_have_quorum),
             }
         }
+        // An address that happens to become known later must not fence a side that has served beside the other.
+        if let Some(theirs) = other.history.cluster().filter(|_| self.serves_beside(other, contact)) {
+            self.leave_undecided(theirs, own);
+        }
         self
+    }
+
+    /// Whether this side has a quorum, and has met a recovery at a new address for long enough, without a fence.
+    fn serves_beside(&self, other: &Self, contact: Contact) -> bool {
+        // If the other cluster was recovered in place, its survivor may yet be met.
+        let has_moved = |it: &Self, from: &Self| it.history.forks_from(&from.history).any(|fork| fork.moved);
+        let Some(Fence { fenced, continues, .. }) = self.yielding_to(other) else { return false };
+        let has_fence = self.fences.iter().any(|it| it.is_between(fenced, continues));
+        let are_both_serving =
+            self.has_leader && other.has_had_leader() && self.fence().is_none() && other.fence().is_none();
+        let is_at_new_address =
+            !contact.is_at_known_address && has_moved(other, self) && !has_moved(self, other);
+        contact.has_lasted && are_both_serving && is_at_new_address && !has_fence
+    }
+
+    /// A fence that this server would withhold today. It still holds, also for a member that has missed it.
+    fn fence_of_earlier_release(&self) -> Option<&Fence> {
+        self.fence().filter(|it| matches!(it.reason, Reason::Moved | Reason::Copy) && self.withholds(it))
     }
 
     /// Returns this side after a member has refused it as part of a recovered cluster, which it cannot meet.
@@ -451,7 +478,7 @@ impl Side {
         } else if fence.involves(own) && self.undecided.contains(&other) {
             return;
         }
-        let is_protected = fence.fenced == own && self.fence().is_none() && self.is_in_use_against(&fence);
+        let is_protected = fence.fenced == own && self.fence().is_none() && self.withholds(&fence);
         let mut fences = self.fences.clone();
         fence.merge_into(&mut fences, own);
         if !is_protected || fences.iter().all(|it| it.fenced != own) {
@@ -462,23 +489,17 @@ impl Side {
         // Otherwise this server may be cut off or in an election. It waits to see whether its side has a quorum.
     }
 
-    fn is_in_use_against(&self, fence: &Fence) -> bool {
+    fn withholds(&self, fence: &Fence) -> bool {
         match fence.reason {
             Reason::Recovered => fence.follows_split(self.usage.recent_write),
-            Reason::Moved => fence.follows_split(self.usage.last_write),
-            Reason::Copy => fence.follows_split(self.usage.last_write) && !fence.is_original_in_use,
+            Reason::Moved => self.has_had_leader(),
+            Reason::Copy => fence.follows_split(self.usage.last_write),
             Reason::Chosen(_) => false,
         }
     }
 
     fn leave_undecided(&mut self, other: ClusterId, own: ClusterId) {
         leave_undecided(own, other, &mut self.fences, &mut self.undecided);
-    }
-
-    /// Turns a fence of this side against the copy that it would yield to.
-    fn against_copy(&self, yielding: Fence) -> Fence {
-        let is_original_in_use = yielding.follows_split(self.usage.recent_write);
-        Fence { is_original_in_use, ..yielding.reversed(Reason::Copy) }
     }
 
     /// Whether this server stops serving once it has met `kept`. It does not if its own side was chosen at the same time.
@@ -538,17 +559,13 @@ impl Side {
             return Some(yielding.reversed(reason));
         }
         if self.has_leader && yielding.is_disproved_by(&self.history) {
-            return Some(self.against_copy(yielding));
+            return Some(yielding.reversed(Reason::Copy));
         }
         if contact.is_at_known_address && other.replaces(own) && !self.has_left(other) {
             return other.successor_of(own).map(|continues| Fence { continues, ..yielding });
         }
-        // If the other cluster was recovered in place, this one may be the copy.
-        let has_moved = |it: &Self, from: &Self| it.history.forks_from(&from.history).any(|fork| fork.moved);
-        let is_stray = !contact.is_at_known_address && has_moved(other, self) && !has_moved(self, other);
-        let is_abandoned = other.descends_from(own) && !other.replaces(own);
-        (self.has_leader && contact.has_lasted && (is_stray || is_abandoned))
-            .then(|| yielding.reversed(Reason::Moved))
+        let is_unfinished = other.descends_from(own) && !other.has_had_leader();
+        (self.has_leader && contact.has_lasted && is_unfinished).then(|| yielding.reversed(Reason::Moved))
     }
 
     /// The operator's choice of this cluster over a side that parts from it where `other` does.
@@ -639,8 +656,8 @@ impl Side {
     fn yielding_to(&self, other: &Self) -> Option<Fence> {
         let (own, theirs) = (&self.history, &other.history);
         let (fenced, continues) = (own.cluster()?, theirs.cluster()?);
-        let are_relatives = fenced != continues && own.compare(theirs) != Relation::Unrelated;
-        are_relatives
+        let have_common_origin = fenced != continues && own.compare(theirs) != Relation::Unrelated;
+        have_common_origin
             .then(|| Fence { split: Split::between(own, theirs), ..Fence::recovered(fenced, continues) })
     }
 }

@@ -12,7 +12,8 @@
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], `state`, this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
-//! `follower_read`, `lease`, `snapshot`, `compaction`, `cache`, `restore`, `history`, `integrity`, `rivals`.
+//! `follower_read`, `lease`, `snapshot`, `compaction`, `cache`, `restore`, `replacement`, `history`, `conflict`, `sides`,
+//! `rivals`.
 //!
 //! # Names in etcd's raft and the MIT labs
 //!
@@ -36,6 +37,7 @@ mod cluster;
 mod commit_stall;
 mod compaction;
 mod configurations;
+mod conflict;
 mod election;
 pub(crate) mod entries;
 mod fetch;
@@ -43,7 +45,6 @@ mod follower;
 mod follower_read;
 mod history;
 mod incarnation;
-mod integrity;
 mod io;
 pub(crate) mod landmark;
 mod latency;
@@ -55,9 +56,11 @@ mod message;
 mod progress;
 mod quorum;
 mod read;
+mod replacement;
 mod restore;
 mod rivals;
 mod role;
+mod sides;
 mod snapshot;
 mod state;
 mod status;

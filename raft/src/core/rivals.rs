@@ -23,7 +23,7 @@ impl RaftCore {
     /// Whether this server has recently come across another side with the same cluster id.
     #[must_use]
     pub fn is_contested(&self) -> bool {
-        self.now < self.integrity.contested_until
+        self.now < self.integrity.shared_id_until
     }
 
     /// Whether requests from this leader in this term count for nothing.
@@ -45,7 +45,7 @@ impl RaftCore {
 
     pub(super) fn ignore_rival(&mut self, from: Peer, reply: ReplyToken) {
         self.record_rival(from);
-        self.record_contest();
+        self.record_shared_id();
         self.out.push(Effect::Ignore { reply });
     }
 
@@ -62,21 +62,21 @@ impl RaftCore {
     }
 
     /// Records that another side has this cluster's id.
-    pub(super) fn record_contest(&mut self) {
-        self.integrity.contested_until = self.now + MEMORY * self.config.election_timeout;
+    pub(super) fn record_shared_id(&mut self) {
+        self.integrity.shared_id_until = self.now + MEMORY * self.config.election_timeout;
     }
 
     /// Stops following the leader, whose history has forked, so that this server can elect one of its own.
     pub(super) fn abandon_leader(&mut self) {
         if let Some(leader) = self.leader.clone() {
             self.record_rival(leader).forked_in = Some(self.hard_state.term);
-            self.record_contest();
+            self.record_shared_id();
             self.set_leader(None);
             self.leader_contact = None;
         }
     }
 
-    /// Takes the refusal for a verdict only if no meeting gives one in time. A request from the recovered cluster is never
+    /// The refusal fences this server only if no meeting takes place in time. A request from the recovered cluster is never
     /// enough, because it may come from a copy of a disk that was recovered for a test.
     pub(super) fn on_refused_by_successor(&mut self, member: Peer, successor: ClusterId) {
         let now = self.now;
@@ -86,9 +86,9 @@ impl RaftCore {
         if self.integrity.record.undecided.contains(&successor) {
             // Only an operator decides.
         } else if now.since(since) >= self.integrity.meeting_timeout {
-            self.adopt_verdicts(self.side().after_refusal(successor));
+            self.adopt_fences(self.side().after_refusal(successor));
         } else if earlier.is_none() && !self.is_ready() && self.recent_write().is_none() {
-            // Lost servers that return together should get the verdict before they take writes.
+            // Lost servers that return together should be fenced before they take writes.
             self.become_follower(self.hard_state.term, None);
         }
     }

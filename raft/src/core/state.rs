@@ -250,7 +250,7 @@ pub(super) struct Integrity {
     pub(super) meeting_timeout: Duration,
     pub(super) rivals: BTreeMap<ServerId, Rival>,
     /// Until then, another side is taken to have this cluster's id.
-    pub(super) contested_until: Time,
+    pub(super) shared_id_until: Time,
     /// The current leader has confirmed the marks up to this term.
     pub(super) confirmed: Term,
     pub(super) restored: LogIndex,

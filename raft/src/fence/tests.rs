@@ -51,8 +51,12 @@ fn original_without_proof_yields_only_at_a_known_address() {
     let lasting = Contact::new(false, true);
     assert_eq!(outcome(&original, &recovered(true), KNOWN), [Some(Reason::Recovered), None]);
     assert_eq!(outcome(&original, &recovered(true), Contact::default()), [None, None]);
-    assert_eq!(outcome(&original, &recovered(true), lasting), [None, Some(Reason::Moved)]);
-    assert_eq!(outcome(&original, &recovered(false), lasting), [None, None]);
+    for moved in [true, false] {
+        assert_eq!(outcome(&original, &recovered(moved), lasting), [None, None]);
+        let later =
+            outcome(&original.clone().after_meeting(&recovered(moved), lasting), &recovered(moved), KNOWN);
+        assert_eq!(later, [(!moved).then_some(Reason::Recovered), None]);
+    }
 }
 
 #[test]
@@ -90,7 +94,8 @@ fn move_counts_in_any_recovery_since_the_split() {
     let mut history = recovered(false).history;
     history.recover(EntryId::new(200, 12), Vec::new(), true);
     let copy = Side::new(history.in_cluster(Some(ORIGIN.successor(0).successor(0))), true);
-    assert_eq!(outcome(&original(10, true), &copy, Contact::new(false, true)), [None, Some(Reason::Moved)]);
+    let original = original(10, true).after_meeting(&copy, Contact::new(false, true));
+    assert_eq!(original.undecided, Vec::from_iter(copy.history.cluster()));
 }
 
 /// A side with the original's cluster id and its first 10 entries, followed by entries with this mark through `last`.
@@ -106,10 +111,10 @@ fn with_tail(side: Side, uncommitted: Option<u64>, conflict: Option<u64>) -> Sid
 }
 
 #[test]
-fn relatives_have_a_common_origin_and_a_proven_difference() {
+fn sides_have_a_common_origin_and_a_proven_difference() {
     let conflicting = |index| with_tail(branch(6, 15), None, Some(index));
     let unrelated = Side::new(History::new(Some(ClusterId::bootstrapped(8 << 32)), EntryId::new(9, 9)), true);
-    for (one, other, are_relatives) in [
+    for (one, other, are_sides) in [
         (branch(6, 15), recovered(false), true),
         (branch(6, 15), branch(7, 15), true),
         (branch(6, 15), branch(6, 20), false),
@@ -119,11 +124,7 @@ fn relatives_have_a_common_origin_and_a_proven_difference() {
         (conflicting(16), Side::new(branch(6, 20).history, false), false),
         (conflicting(16), unrelated, false),
     ] {
-        assert_eq!(
-            [one.is_relative(&other), other.is_relative(&one)],
-            [are_relatives; 2],
-            "{one:?} {other:?}"
-        );
+        assert_eq!([one.is_relative(&other), other.is_relative(&one)], [are_sides; 2], "{one:?} {other:?}");
     }
 }
 
@@ -194,7 +195,7 @@ fn own_fence_outlasts_any_number_of_others() {
 }
 
 #[test]
-fn verdicts_change_at_the_first_meeting_only() {
+fn fences_change_at_the_first_meeting_only() {
     for other in [recovered(false), branch(7, 15).kept(&[branch(6, 15)])] {
         let met = branch(6, 15).after_meeting(&other, KNOWN);
         let longer = Side { history: branch(6, 20).history, ..met.clone() };

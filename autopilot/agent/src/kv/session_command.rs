@@ -168,8 +168,11 @@ impl SessionCommand {
     }
 
     /// Returns the extensions of its log entry. They hold the details of a created session, because earlier versions
-    /// ignore extensions.
+    /// ignore extensions. An expiry is marked as the server's own command, which shows no use by clients.
     pub(crate) fn extensions(&self) -> Bytes {
+        if matches!(self, Self::Expire { .. }) {
+            return Bytes::from_static(autopilot_node::control::CONTROL_MARKER);
+        }
         let mut out = Vec::new();
         if let Self::Create { session: Session { details: Some(details), .. }, .. } = self {
             details.put(&mut out);

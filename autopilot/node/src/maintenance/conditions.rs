@@ -14,7 +14,7 @@ use crate::cluster::reports::backup_status::BackupStatus;
 use crate::cluster::reports::fetch::fetch;
 use crate::cluster::status::{self, Status};
 use crate::maintenance::backup::schedule::Schedule;
-use crate::maintenance::recovery::relatives::{Kinship, Relatives};
+use crate::maintenance::recovery::other_sides::{Cause, OtherSides};
 use crate::maintenance::repair::handle::Repairer;
 use crate::system::notes;
 
@@ -22,7 +22,7 @@ pub(crate) struct Conditions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) repairer: Repairer,
     pub(crate) schedule: Arc<Schedule>,
-    pub(crate) relatives: Arc<Relatives>,
+    pub(crate) other_sides: Arc<OtherSides>,
 }
 
 impl Conditions {
@@ -65,7 +65,7 @@ impl Conditions {
         let (name, metrics) = (&self.replica.config.node_name, self.replica.raft.current_metrics());
         match Status::of_data(&metrics) {
             Status::Conflict { .. } => status::explain_data(name, &metrics),
-            _ => self.relatives.describe(name, Kinship::Rollback),
+            _ => self.other_sides.describe(name, Cause::Rollback),
         }
     }
 
@@ -79,15 +79,15 @@ impl Conditions {
                 path.display()
             )
         });
-        let set_aside = self.relatives.set_aside.lock().clone().map(|path| {
+        let set_aside = self.other_sides.set_aside.lock().clone().map(|path| {
             format!(
                 "{name} keeps writes that this cluster may lack in {}; move that directory to safe storage",
                 path.display()
             )
         });
-        let related = self.relatives.describe(name, Kinship::Recovery);
+        let related = self.other_sides.describe(name, Cause::Recovery);
         let related = related
-            .or_else(|| Relatives::describe_silent(name, &self.replica.raft.current_metrics().undecided));
+            .or_else(|| OtherSides::describe_silent(name, &self.replica.raft.current_metrics().undecided));
         let findings = [
             (notes::LOG_CONFLICT, self.log_conflict()),
             (notes::OLD_DATA, evidence),
@@ -111,6 +111,11 @@ impl Conditions {
                 "autopilot_log_conflict",
                 "1 if this server and another of its cluster have committed different entries, else 0",
                 self.log_conflict().is_some().into(),
+            ),
+            (
+                "autopilot_other_side_serves",
+                "1 if this server has a leader, and another side of its cluster serves too or may do so, else 0",
+                self.other_sides.do_both_serve(&self.replica).into(),
             ),
         ];
         if backup.interval_ms > 0 {

@@ -57,7 +57,7 @@ impl Maintenance {
             replica: Arc::clone(&replica),
             repairer,
             schedule,
-            relatives: Arc::default(),
+            other_sides: Arc::default(),
         });
         let verifier = Arc::new(Verifier::new(Arc::clone(&replica), conditions.repairer.clone()));
         Self {
@@ -71,12 +71,12 @@ impl Maintenance {
     }
 
     pub(super) fn endpoints(&self, operator: &Arc<Operator>) -> Vec<Endpoint> {
-        let Conditions { repairer, relatives, .. } = &*self.conditions;
+        let Conditions { repairer, other_sides, .. } = &*self.conditions;
         let recoverer = Recoverer::new(
             Arc::clone(&self.replica),
             repairer.clone(),
             self.events.clone(),
-            Arc::clone(relatives),
+            Arc::clone(other_sides),
         );
         [
             transfer::endpoints(&self.replica),
@@ -113,7 +113,7 @@ impl Maintenance {
                 supervisor,
                 inbox,
             )),
-            Box::pin(Arc::clone(&conditions.relatives).run(Arc::clone(replica))),
+            Box::pin(Arc::clone(&conditions.other_sides).run(Arc::clone(replica))),
             Box::pin(events::report_step_downs(Arc::clone(replica), self.events.clone())),
             Box::pin(
                 Arc::clone(&conditions.schedule).run(move || Arc::clone(&conditions).backups_of_others()),

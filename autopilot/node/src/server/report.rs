@@ -44,7 +44,7 @@ impl Reporter {
         let applied_index = Some(raft.current_metrics().applied_index.0);
         let mut report = Report::new(id.clone(), &config.node_name, member, backup, problems);
         report.member.findings.extend(self.conditions.findings());
-        report.member.unique_writes = Some(self.conditions.relatives.ids()).filter(|ids| !ids.is_empty());
+        report.member.unique_writes = Some(self.conditions.other_sides.ids()).filter(|ids| !ids.is_empty());
         report.member.findings.extend(progress.pauses.finding(&config.node_name));
         report.member.findings.extend(self.monitor.security.capacity.finding(&config.node_name));
         report.member.findings.extend(self.monitor.security.rejected_renewal(&config.node_name));

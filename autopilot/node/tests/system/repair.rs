@@ -181,7 +181,7 @@ async fn new_field_holds_no_server_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_server_with_a_state_departs_only_by_force() {
-    let mut cluster = start(2, tags).await;
+    let cluster = start(2, tags).await;
     diverge(&cluster, &[0], 1).await;
     let sound = cluster.node(1).read(|state| state.tags.clone()).await;
     wait_for_verification(cluster.node(0), "no-majority").await;

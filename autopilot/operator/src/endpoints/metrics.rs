@@ -17,12 +17,12 @@ pub(crate) async fn metrics(context: Arc<Context>, request: Arc<Call>) -> Result
     });
     let prometheus_requested = request.params.get("format").map(|format| format == "prometheus");
     if prometheus_requested.unwrap_or_else(|| is_prometheus(request.header("accept").unwrap_or_default())) {
-        let servers = context.state().map(|state| crate::metrics::render_servers(&state)).unwrap_or_default();
-        return Ok(Reply::new(
-            StatusCode::OK,
-            crate::metrics::Metrics::CONTENT_TYPE,
-            context.metrics.render() + &servers,
-        ));
+        let mut text = context.metrics.render();
+        if let Some((autopilot, state)) = context.autopilot().ok().zip(context.state()) {
+            text += &crate::metrics::render_servers(&state);
+            text += &crate::metrics::render_findings(&super::state::notes(&context, &autopilot, &state));
+        }
+        return Ok(Reply::new(StatusCode::OK, crate::metrics::Metrics::CONTENT_TYPE, text));
     }
     Ok(Reply::json(&request, &context.metrics.json()))
 }

@@ -240,7 +240,7 @@ fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> 
 }
 
 /// Returns what needs an operator's attention, most urgent first.
-fn notes(context: &Context, autopilot: &Autopilot, state: &State) -> Vec<Reason> {
+pub(super) fn notes(context: &Context, autopilot: &Autopilot, state: &State) -> Vec<Reason> {
     let mut notes = context.host.findings(autopilot);
     // Only this finding quotes a reason. The others have names already, and ids where a remedy needs them.
     for note in notes.iter_mut().filter(|note| note.code == "low-tolerance") {

@@ -3,18 +3,22 @@
 mod json;
 mod registry;
 
+use std::collections::BTreeMap;
+
 use autopilot::plan::Plan;
 use autopilot::{Autopilot, Event, ServerState, State, Time};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 use tokio::sync::watch;
 
+use crate::api::Reason;
 use crate::api::capacity::Capacity;
 
 pub use registry::Metrics;
 
 const DECISIONS: &str = "autopilot_decisions";
 const EVENTS: &str = "autopilot_events";
+const FINDINGS: &str = "autopilot_findings";
 
 /// Sets a gauge that has a help text.
 fn set(name: &'static str, help: &'static str, value: f64) {
@@ -67,6 +71,20 @@ pub(crate) fn render_servers(state: &State) -> String {
         }),
     ];
     families.concat()
+}
+
+/// Renders how many findings have each code. They bypass the registry too, so that a series ends with its findings.
+pub(crate) fn render_findings(findings: &[Reason]) -> String {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for finding in findings {
+        *counts.entry(&finding.code).or_default() += 1;
+    }
+    let mut text =
+        format!("# HELP {FINDINGS} findings of the health report, by code\n# TYPE {FINDINGS} gauge\n");
+    for (code, count) in counts {
+        text += &format!("{FINDINGS}{{code=\"{}\"}} {count}\n", sanitize_label_value(code));
+    }
+    text + "\n"
 }
 
 /// Reports the memory of this process, where the system shows it.

@@ -1,4 +1,4 @@
-//! The verdict for every pair of sides, every contact, and every order in which their servers meet.
+//! The fences for every pair of sides, every contact, and every order in which their servers meet.
 
 use super::*;
 
@@ -11,7 +11,24 @@ pub(super) struct Case {
     pub(super) has_led: bool,
 }
 
-pub(super) fn case(path: &'static str, [has_led, has_leader, moved, has_proof]: [bool; 4]) -> Case {
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Traits {
+    pub(super) has_led: bool,
+    pub(super) has_leader: bool,
+    /// Its recoveries took place at new addresses.
+    pub(super) moved: bool,
+    /// Its log records that the recovered server stored all of it.
+    pub(super) has_proof: bool,
+}
+
+pub(super) const UNFINISHED: Traits =
+    Traits { has_led: false, has_leader: false, moved: false, has_proof: false };
+const LEADERLESS: Traits = Traits { has_led: true, ..UNFINISHED };
+pub(super) const SERVING: Traits = Traits { has_leader: true, ..LEADERLESS };
+pub(super) const MOVED: Traits = Traits { moved: true, ..SERVING };
+pub(super) const WITH_PROOF: Traits = Traits { has_proof: true, ..SERVING };
+
+pub(super) fn case(path: &'static str, Traits { has_led, has_leader, moved, has_proof }: Traits) -> Case {
     let mut history = original(0, false).history;
     for step in path.chars() {
         let (last, cluster) = (history.last(), history.cluster().unwrap());
@@ -33,16 +50,15 @@ pub(super) fn case(path: &'static str, [has_led, has_leader, moved, has_proof]: 
 }
 
 pub(super) fn pairs() -> Vec<[Case; 2]> {
-    let flags = (0..16).map(|bits| [0, 1, 2, 3].map(|bit| bits >> bit & 1 == 1));
-    let cases: Vec<Case> = ["x", "y", "A", "B", "AC"]
-        .into_iter()
-        .flat_map(|path| flags.clone().map(move |flags| (path, flags)))
-        .filter(|(path, [has_led, has_leader, moved, has_proof])| {
-            let is_recovered = path.starts_with(char::is_uppercase);
-            (*has_led || (is_recovered && !has_leader && !has_proof)) && (is_recovered || !moved)
-        })
-        .map(|(path, flags)| case(path, flags))
-        .collect();
+    let mut cases = Vec::new();
+    for path in ["x", "y", "A", "B", "AC"] {
+        let is_recovered = path.starts_with(char::is_uppercase);
+        for traits in [UNFINISHED, LEADERLESS, Traits { has_proof: true, ..LEADERLESS }, SERVING, WITH_PROOF]
+        {
+            cases.extend((is_recovered || traits.has_led).then(|| case(path, traits)));
+            cases.extend(is_recovered.then(|| case(path, Traits { moved: true, ..traits })));
+        }
+    }
     let all = cases.iter().flat_map(|one| cases.iter().map(move |other| [one.clone(), other.clone()]));
     all.filter(|[one, other]| one.path < other.path).collect()
 }
@@ -67,9 +83,9 @@ pub(super) fn settle(
         for (one, other) in order.into_iter().flat_map(|one| order.map(|other| (one, other))) {
             let contact = Contact::new(knows_address[one / 2], round > 0);
             servers[one] = servers[one].clone().after_meeting(&servers[other], contact);
-            assert_eq!(servers[one].history, before[one].history, "a verdict changes no data");
+            assert_eq!(servers[one].history, before[one].history, "a meeting changes no data");
         }
-        assert!(round < 8, "the verdict does not settle");
+        assert!(round < 8, "the fences do not settle");
         if round > 0 && *servers == before {
             break;
         }
@@ -84,23 +100,24 @@ pub(super) fn orders() -> impl Iterator<Item = [usize; 4]> {
     all.filter(|order| (0..4).all(|it| order.contains(&it)))
 }
 
-fn check_verdicts(knows_address: [bool; 2]) {
+fn check_fences(knows_address: [bool; 2]) {
     for pair in pairs() {
-        let verdicts: Vec<_> =
+        let fences: Vec<_> =
             orders().map(|order| settle(&mut servers(&pair), order, knows_address)).collect();
-        assert!(verdicts.iter().all(|it| *it == verdicts[0]), "{verdicts:?} for {pair:#?}");
-        assert!(verdicts[0].contains(&None), "both are fenced: {pair:#?}");
+        assert!(fences.iter().all(|it| *it == fences[0]), "{fences:?} for {pair:#?}");
+        assert!(fences[0].contains(&None), "both are fenced: {pair:#?}");
         for (this, that) in [(0, 1), (1, 0)] {
             let (own, other) = (&pair[this], &pair[that]);
             let was_recovered = |it: &Case| it.path.starts_with(char::is_uppercase);
             let is_replaced =
                 was_recovered(other) && (!was_recovered(own) || other.path.starts_with(own.path));
-            let is_justified = match verdicts[0][this] {
-                None => !(is_replaced && other.has_led && knows_address[this]) || verdicts[0][that].is_some(),
+            let is_justified = match fences[0][this] {
+                None => !(is_replaced && other.has_led && knows_address[this]) || fences[0][that].is_some(),
                 Some(Reason::Recovered) => is_replaced && other.has_led && knows_address[this],
+                Some(Reason::Moved) => !own.has_led && other.side.has_leader,
                 Some(_) => was_recovered(own) && other.side.has_leader,
             };
-            assert!(is_justified, "{:?} for {pair:#?}", verdicts[0]);
+            assert!(is_justified, "{:?} for {pair:#?}", fences[0]);
             assert!(own.side.is_relative(&other.side), "each side must raise the finding: {pair:#?}");
             assert!(!own.has_led || own.side.may_have_unique_writes(&other.side), "{pair:#?}");
         }
@@ -109,22 +126,22 @@ fn check_verdicts(knows_address: [bool; 2]) {
 
 #[test]
 fn sides_at_known_addresses_agree_in_any_order() {
-    check_verdicts([true, true]);
+    check_fences([true, true]);
 }
 
 #[test]
 fn sides_at_unknown_addresses_agree_in_any_order() {
-    check_verdicts([false, false]);
+    check_fences([false, false]);
 }
 
 #[test]
 fn sides_of_which_one_knows_the_address_agree_in_any_order() {
-    check_verdicts([true, false]);
-    check_verdicts([false, true]);
+    check_fences([true, false]);
+    check_fences([false, true]);
 }
 
 #[test]
-fn operator_can_reverse_every_verdict_and_every_choice() {
+fn operator_can_reverse_every_fence_and_every_choice() {
     for (pair, order) in pairs().iter().zip(Vec::from_iter(orders()).into_iter().cycle()) {
         let mut servers = servers(pair);
         settle(&mut servers, order, [true; 2]);
@@ -148,7 +165,7 @@ fn simultaneous_opposite_choices_stop_neither_side_and_are_noticed() {
 
 #[test]
 fn choice_does_not_decide_a_later_rollback() {
-    let [kept, dropped, later] = ["x", "y", "z"].map(|path| case(path, [true, true, false, false]).side);
+    let [kept, dropped, later] = ["x", "y", "z"].map(|path| case(path, SERVING).side);
     let kept = kept.kept(std::slice::from_ref(&dropped));
     assert_eq!(outcome(&kept, &dropped, KNOWN), [None, Some(Reason::Chosen(1))]);
     assert_eq!(outcome(&kept, &later, KNOWN), [None, None]);
@@ -156,6 +173,6 @@ fn choice_does_not_decide_a_later_rollback() {
 
 #[test]
 fn only_a_longer_log_of_the_same_history_is_ahead() {
-    let [short, long, other] = ["x", "xy", "yz"].map(|path| case(path, [false; 4]).side);
+    let [short, long, other] = ["x", "xy", "yz"].map(|path| case(path, UNFINISHED).side);
     assert!(long.is_ahead_of(&short) && !short.is_ahead_of(&long) && !other.is_ahead_of(&short));
 }

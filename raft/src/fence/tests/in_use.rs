@@ -1,6 +1,8 @@
-//! No verdict stops a side in use: for every pair and triple of sides, and every way in which clients use them.
+//! No meeting stops a side in use: for every pair and triple of sides, and every way in which clients use them.
 
-use super::combinations::{Case, case, orders, pairs, servers, settle};
+use super::combinations::{
+    Case, MOVED, SERVING, Traits, UNFINISHED, WITH_PROOF, case, orders, pairs, servers, settle,
+};
 use super::*;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,13 +21,13 @@ fn used(mut case: Case, how: Use) -> Case {
 }
 
 /// Whether the rule forbids this fence of `own` in favour of `other`.
-fn is_forbidden(reason: Reason, own: &Case, other: &Case) -> bool {
+fn is_forbidden(own: &Case, other: &Case) -> bool {
     let is_original = |it: &Case, of: &Case| of.side.descends_from(it.side.history.cluster().unwrap());
     let is_in_use = |it: &Case, beside: &Case| match is_original(it, beside) {
         true => it.side.usage.recent_write.is_some(),
         false => it.side.usage.last_write.is_some(),
     };
-    own.side.has_leader && is_in_use(own, other) && !(reason == Reason::Copy && is_in_use(other, own))
+    own.side.has_leader && is_in_use(own, other)
 }
 
 #[test]
@@ -43,13 +45,13 @@ fn use_only_takes_fences_away_and_then_only_an_operator_decides() {
                 continue;
             };
             let (mut servers, order) = (servers(&pair), orders.next().unwrap());
-            let verdict = settle(&mut servers, order, knows_address);
-            if !is_forbidden(unused[this].unwrap(), &pair[this], &pair[1 - this]) {
-                assert_eq!(verdict, unused, "{pair:#?}");
+            let fences = settle(&mut servers, order, knows_address);
+            if !is_forbidden(&pair[this], &pair[1 - this]) {
+                assert_eq!(fences, unused, "{pair:#?}");
                 continue;
             }
             withheld += 1;
-            assert_eq!(verdict, [None, None], "{pair:#?}");
+            assert_eq!(fences, [None, None], "{pair:#?}");
             assert!(servers.iter().all(|it| it.undecided.len() == 1 && it.fences.is_empty()), "{servers:#?}");
 
             // Neither a restart nor a better address changes that.
@@ -77,21 +79,18 @@ fn settle_sides(cases: &[Case], order: [usize; 3], is_known: bool) -> Vec<Side> 
             return sides;
         }
     }
-    panic!("the verdict does not settle: {cases:#?}")
+    panic!("the fences do not settle: {cases:#?}")
 }
 
 #[test]
 fn none_of_three_sides_is_stopped_while_in_use_and_all_agree() {
     let variants = |path: &'static str| {
         let mut cases = Vec::new();
-        for bits in 0..8 {
-            let [moved, has_proof, is_used] = [0, 1, 2].map(|bit| bits >> bit & 1 == 1);
-            let is_pointless = (moved && path == "x") || (has_proof && ["B", "AC"].contains(&path));
+        for traits in [SERVING, MOVED, WITH_PROOF, Traits { moved: true, ..WITH_PROOF }] {
+            let is_pointless =
+                (traits.moved && path == "x") || (traits.has_proof && ["B", "AC"].contains(&path));
             if !is_pointless {
-                cases.push(used(
-                    case(path, [true, true, moved, has_proof]),
-                    if is_used { Use::Now } else { Use::Never },
-                ));
+                cases.extend([Use::Never, Use::Now].map(|how| used(case(path, traits), how)));
             }
         }
         cases
@@ -114,8 +113,8 @@ fn check_three(cases: &[Case; 3], sides: &[Side]) {
     for (this, that) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         let [own, other] = [this, that].map(|it| sides[it].history.cluster().unwrap());
         let between = |it: usize| sides[it].fences.iter().find(|fence| fence.is_between(own, other));
-        let verdicts = [this, that].map(|it| between(it).map(|fence| (fence.fenced, fence.reason)));
-        assert_eq!(verdicts[0], verdicts[1], "{sides:#?}");
+        let known = [this, that].map(|it| between(it).map(|fence| (fence.fenced, fence.reason)));
+        assert_eq!(known[0], known[1], "{sides:#?}");
         assert_eq!(
             sides[this].undecided.contains(&other),
             sides[that].undecided.contains(&own),
@@ -124,16 +123,16 @@ fn check_three(cases: &[Case; 3], sides: &[Side]) {
         // A side that is rightly fenced as a copy has no quorum left to protect.
         let is_copy =
             sides[this].fence().is_some_and(|it| it.reason == Reason::Copy && it.continues != other);
-        if let Some((_, reason)) = verdicts[0].filter(|(fenced, _)| *fenced == own && !is_copy) {
-            assert!(!is_forbidden(reason, &cases[this], &cases[that]), "{sides:#?}");
+        if known[0].is_some_and(|(fenced, _)| fenced == own && !is_copy) {
+            assert!(!is_forbidden(&cases[this], &cases[that]), "{sides:#?}");
         }
     }
 }
 
 #[test]
 fn server_that_is_alone_waits_and_then_yields() {
-    let mut alone = Side { has_leader: false, ..used(case("x", [true, true, false, false]), Use::Now).side };
-    let recovered = case("A", [true, true, false, false]).side;
+    let mut alone = Side { has_leader: false, ..used(case("x", SERVING), Use::Now).side };
+    let recovered = case("A", SERVING).side;
     assert_eq!(alone.clone().after_meeting(&recovered, Contact::new(true, true)), alone);
     alone.usage.recent_write = None;
     assert!(alone.after_meeting(&recovered, KNOWN).fence().is_some());
@@ -142,9 +141,9 @@ fn server_that_is_alone_waits_and_then_yields() {
 /// A member that has restarted, or has missed the writes, takes the fence. The others may need its vote.
 #[test]
 fn server_without_a_leader_lifts_the_fence_of_a_member_that_cannot_know_of_the_use() {
-    let side = |path, moved| case(path, [true, true, moved, false]);
     let lasting = Contact::new(false, true);
-    for (own, other) in [(side("x", false), side("A", false)), (side("A", true), side("x", false))] {
+    for (own, other) in [(case("x", SERVING), case("A", SERVING)), (case("A", MOVED), case("x", WITH_PROOF))]
+    {
         let unaware = Side { has_leader: false, ..own.side.clone() };
         let contact =
             if other.side.descends_from(own.side.history.cluster().unwrap()) { KNOWN } else { lasting };
@@ -168,20 +167,43 @@ fn side_stays_undecided_through_a_recovery_but_not_through_a_rejoin() {
 }
 
 #[test]
-fn fence_of_an_earlier_release_stays_on_a_side_with_writes() {
-    let [original, recovered] = [case("x", [true, true, false, false]), case("A", [true, true, true, false])];
-    let original = original.side.after_meeting(&recovered.side, Contact::new(false, true));
-    let mut fenced = used(recovered, Use::Now).side;
-    fenced.fences.clone_from(&original.fences);
-    assert!(fenced.after_meeting(&original, KNOWN).fence().is_some());
+fn fence_of_an_earlier_release_stays_and_reaches_a_member_that_has_missed_it() {
+    for (reason, original) in [(Reason::Moved, SERVING), (Reason::Copy, WITH_PROOF)] {
+        let [mut original, missed] =
+            [case("x", original), case("A", MOVED)].map(|it| used(it, Use::Now).side);
+        original.fences.push(original.yielding_to(&missed).unwrap().reversed(reason));
+        let missed = Side { has_leader: false, ..missed };
+        let fenced = Side { fences: original.fences.clone(), ..missed.clone() };
+        let lasting = Contact::new(false, true);
+        let missed = missed.after_meeting(&original, lasting).after_meeting(&fenced, lasting);
+        for server in [missed, fenced] {
+            assert_eq!(outcome(&original, &server, lasting), [None, Some(reason)]);
+        }
+    }
+}
+
+#[test]
+fn recovery_that_has_had_a_leader_is_fenced_only_as_an_unwritten_copy() {
+    for (name, original, recovered, how, expected) in [
+        ("a new address", SERVING, MOVED, Use::Never, None),
+        ("a copy with writes", WITH_PROOF, MOVED, Use::Earlier, None),
+        ("a copy without writes", WITH_PROOF, MOVED, Use::Never, Some(Reason::Copy)),
+        ("an unfinished recovery", SERVING, UNFINISHED, Use::Never, Some(Reason::Moved)),
+    ] {
+        let pair = [used(case("x", original), Use::Now), used(case("A", recovered), how)];
+        for order in orders() {
+            let mut servers = servers(&pair);
+            assert_eq!(settle(&mut servers, order, [false; 2]), [None, expected], "{name}");
+            assert!(servers.iter().all(|it| it.undecided.is_empty() == expected.is_some()), "{name}");
+        }
+    }
 }
 
 #[test]
 fn server_that_has_rejoined_does_not_yield_at_the_addresses_that_it_has_left() {
-    let side = |path| case(path, [true, true, path != "x", false]).side;
-    let original = side("x").after_meeting(&side("A"), Contact::new(false, true));
-    let rejoined = Side { left: side("A").history.cluster(), ..original };
-    assert_eq!(outcome(&rejoined, &side("A"), KNOWN), [None, Some(Reason::Moved)]);
+    let side = |path| case(path, MOVED).side;
+    let rejoined = Side { left: side("A").history.cluster(), ..side("x") };
+    assert_eq!(outcome(&rejoined, &side("A"), KNOWN), [None, None]);
     assert_eq!(outcome(&rejoined, &side("B"), KNOWN), [Some(Reason::Recovered), None]);
 
     // Every later recovery of the side that it has joined descends from the original too.
@@ -191,7 +213,7 @@ fn server_that_has_rejoined_does_not_yield_at_the_addresses_that_it_has_left() {
 
 #[test]
 fn servers_lost_two_recoveries_ago_yield_to_the_newest_through_a_fenced_server() {
-    let [oldest, first, second] = ["x", "A", "AC"].map(|path| case(path, [true, true, false, false]).side);
+    let [oldest, first, second] = ["x", "A", "AC"].map(|path| case(path, SERVING).side);
     let fenced = Side { has_leader: false, ..first.after_meeting(&second, KNOWN) };
     let oldest = oldest.after_meeting(&fenced, KNOWN);
     assert_eq!(oldest.fence().map(|it| it.continues), second.history.cluster());
@@ -199,7 +221,7 @@ fn servers_lost_two_recoveries_ago_yield_to_the_newest_through_a_fenced_server()
 
 #[test]
 fn choice_drops_every_branch_that_parts_there_but_no_later_recovery() {
-    let side = |path| used(case(path, [true, true, false, false]), Use::Now).side;
+    let side = |path| used(case(path, SERVING), Use::Now).side;
     let kept = side("x").kept(&[side("AC")]);
     for branch in ["A", "B", "ACD"] {
         assert_eq!(outcome(&kept, &side(branch), KNOWN), [None, Some(Reason::Chosen(1))], "{branch}");
@@ -212,7 +234,7 @@ fn choice_drops_every_branch_that_parts_there_but_no_later_recovery() {
 
 #[test]
 fn server_joins_the_side_that_its_fence_names_or_the_only_one() {
-    let side = |path| case(path, [true, true, false, false]).side;
+    let side = |path| case(path, SERVING).side;
     let lost = side("A").after_meeting(&side("AC"), KNOWN);
     let dropped = side("A").after_meeting(&side("x").kept(&[side("A")]), KNOWN);
     assert_eq!(dropped.side_to_join(&[Side { fences: dropped.fences.clone(), ..side("xB") }]), Some(0));

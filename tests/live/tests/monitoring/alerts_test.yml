@@ -302,6 +302,26 @@ tests:
         eval_time: 11m
         exp_samples: [{ labels: '{job="autopilot",severity="critical",instance="n1"}', value: 1 }]
 
+  - name: two healthy sides are scraped, and one is fenced after five minutes
+    interval: 1m
+    input_series:
+      - { series: 'consul_autopilot_healthy{job="autopilot",instance="n1"}', values: 1x20 }
+      - { series: 'consul_autopilot_healthy{job="autopilot",instance="n2"}', values: 1x20 }
+      - { series: 'autopilot_other_side_serves{job="autopilot",instance="n1"}', values: 0 1x4 0x15 }
+      - { series: 'autopilot_other_side_serves{job="autopilot",instance="n2"}', values: 0x20 }
+      - { series: 'autopilot_findings{job="autopilot",instance="n1",code="related-cluster"}', values: _ 1x19 }
+      - { series: 'autopilot_findings{job="autopilot",instance="n2",code="old-data"}', values: 1x20 }
+    promql_expr_test:
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="TwoSidesServe",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{job="autopilot",severity="critical"}', value: 1 }]
+      - expr: group without (alertname, alertstate) (ALERTS{alertname=~"TwoSidesServe|OtherSideRemains",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="OtherSideRemains",alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{ labels: '{job="autopilot",severity="warning"}', value: 1 }]
+
   - name: the last server that knew a recent backup is overdue too
     interval: 1m
     input_series:

@@ -34,7 +34,10 @@ fn one_of_three_agents_recovers() {
     let process = cluster.agents[0].pid();
     let output = recover(&cluster.agents[0], &["--yes", "--lost=n2,n3"]).expect("the recovery to succeed");
     assert!(output.contains("keep its log") && output.contains("are lost"), "{output}");
-    assert!(output.contains("are not fenced if") && output.contains("Keep clients away"), "{output}");
+    assert!(
+        output.contains("unless the lost servers form a quorum") && output.contains("Keep clients away"),
+        "{output}"
+    );
     app.assert_write_count(&cluster, writes);
     let writes = app.write_up_to(&cluster.agents[0], writes + 5);
     wait_for_event(&cluster, 0, "recovered", "quorum-lost");

@@ -99,6 +99,76 @@ fn original_in_use_serves_until_an_operator_chooses() {
     app.assert_write_count(&cluster, writes);
 }
 
+fn wait_for_metric(agent: &Agent, line: &str) {
+    wait_for(line, || {
+        let metrics = agent.request("GET", "/v1/agent/metrics?format=prometheus", b"")?.ok()?;
+        if metrics.lines().any(|it| it == line) { Ok(()) } else { Err(metrics) }
+    });
+}
+
+/// The survivor is recovered on another machine, and has only been read. No address that the lost servers know leads to it.
+#[test]
+fn recovery_at_a_new_address_serves_and_finds_its_lost_servers() {
+    let app = App::Agent;
+    let mut cluster = app.start(3);
+    let writes = app.write_up_to(&cluster.agents[0], 5);
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    cluster.agents[0] = Agent::new(cluster.dir(), "n1");
+    cluster.agents[0].start(&[]);
+    let plan = wait_for("the recovery", || cluster.agents[0].cli(&["operator", "raft", "recover", "--yes"]));
+    assert!(plan.contains("n1 has a new address"), "{plan}");
+    cluster.agents[0].wait_for_log("looking for the lost servers");
+
+    // As after some days, gossip has forgotten them.
+    cluster.agents[0].kill();
+    std::fs::remove_file(cluster.agents[0].data.join("known-servers.json")).expect("failed to remove");
+    cluster.agents[0].start(&[]);
+    wait_for_metric(&cluster.agents[0], "autopilot_other_side_serves 0");
+    let join = format!("--join={}", cluster.agents[1].gossip);
+    cluster.agents[1].start(&[]);
+    cluster.agents[2].start(&[&join]);
+    for agent in &cluster.agents {
+        wait_for_metric(agent, "autopilot_other_side_serves 1");
+    }
+    wait_for_metric(&cluster.agents[0], "autopilot_findings{code=\"related-cluster\"} 1");
+    // Release 0.1.5 fenced the recovered side at this point.
+    wait_for("the undecided sides", || {
+        let logs = cluster.agents[1].log() + &cluster.agents[2].log();
+        if logs.contains("neither side is fenced") { Ok(()) } else { Err(logs) }
+    });
+    app.assert_write_count(&cluster, writes);
+
+    let advice = wait_for_write_counts(&cluster.agents[0]);
+    follow(&cluster.agents[0], &advice, "operator raft keep", &["--yes"]);
+    for agent in &cluster.agents[1..] {
+        follow(agent, &wait_for_fence(agent), "operator raft rejoin", &[]);
+    }
+    let writes = app.write_up_to(&cluster.agents[0], writes + 5);
+    app.assert_write_count(&cluster, writes);
+    wait_for_metric(&cluster.agents[0], "autopilot_other_side_serves 0");
+}
+
+#[test]
+fn expiry_of_a_session_does_not_protect_lost_servers() {
+    let mut cluster = App::Agent.start(3);
+    let session = br#"{"TTL": "10s"}"#;
+    wait_for("the session", || cluster.agents[0].request("PUT", "/v1/session/create", session)?.ok());
+    App::Agent.write_up_to(&cluster.agents[0], 5);
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    cluster.restart(0);
+    wait_for("the recovery", || cluster.agents[0].cli(&["operator", "raft", "recover", "--yes"]));
+    cluster.agents[0].kill();
+    (1..3).for_each(|server| cluster.restart(server));
+    wait_for("the expiry", || {
+        let sessions = cluster.agents[1].request("GET", "/v1/session/list?consistent", b"")?.ok()?;
+        if sessions.trim() == "[]" { Ok(()) } else { Err(sessions) }
+    });
+
+    cluster.restart(0);
+    wait_for_fence(&cluster.agents[1]);
+    wait_for_fence(&cluster.agents[2]);
+}
+
 fn save_image(Agent { data, .. }: &Agent) {
     let copied = Command::new("cp").arg("-a").arg(data).arg(data.with_extension("image")).status();
     assert!(copied.expect("cp runs").success());

@@ -4,6 +4,7 @@ use anyhow::Result;
 use rand::{Rng, RngExt};
 
 use super::executor::Executor;
+use super::forks::KEEP;
 use super::operator::RECOVER;
 use crate::checks::availability::{RECOVERY, last_error};
 use crate::checks::split_brain::DISCOVERY;
@@ -38,7 +39,7 @@ impl Executor {
         match purpose {
             // While its original is down, a clone is the same as a server that has moved.
             Purpose::Clone => self.cluster.remove_spare()?,
-            Purpose::CarelessDrill if keeps_join => self.expect_one_side(source, SPARE),
+            Purpose::CarelessDrill => self.keep_original(source)?,
             _ => {}
         }
         self.during(Action::Process(ProcessFault::Kill), &[source], |run| {
@@ -65,6 +66,13 @@ impl Executor {
         self.cluster.run_spare(false)?;
         self.require_command(SPARE, RECOVER)?;
         self.write_to_all(&[SPARE]).map(drop)
+    }
+
+    /// A client has written to the copy, so both sides serve until an operator chooses.
+    fn keep_original(&mut self, source: usize) -> Result<()> {
+        self.expect_alarm_if_both_serve(source, SPARE)?;
+        self.require_command(source, KEEP)?;
+        self.meet(source, SPARE)
     }
 
     fn expect_original_to_commit(&mut self) -> Result<()> {

@@ -20,7 +20,7 @@ use crate::journal::Seconds;
 use crate::plan::{Action, DiskFault, Fork, Keep, ProcessFault, Release};
 use crate::workload::SET_PREFIX;
 
-const KEEP: &str = "autopilot operator raft keep --yes";
+pub(super) const KEEP: &str = "autopilot operator raft keep --yes";
 const REJOIN: &str = "autopilot operator raft rejoin";
 const KILL: Action = Action::Process(ProcessFault::Kill);
 
@@ -81,7 +81,8 @@ impl Executor {
         let save =
             |run: &mut Self| Ok(servers.iter().try_for_each(|it| run.cluster.servers[*it].save_volume())?);
         // After a restart of all servers, both histories continue with the same term.
-        if random.random() { self.during(KILL, &all, save) } else { save(self) }?;
+        let is_one_moment = random.random();
+        if is_one_moment { self.during(KILL, &all, save) } else { save(self) }?;
         self.require_whole("healing/not-healthy")?;
         self.wait(3.0)?;
         // Otherwise the rollback itself could destroy the last copy of a write.
@@ -105,6 +106,9 @@ impl Executor {
         }
         let diverge = |run: &mut Self| {
             restore(run)?;
+            if !is_one_moment {
+                run.rejoin_conflicting(servers)?;
+            }
             run.write_to_all(servers)?;
             run.expect_keys(servers[0], &saved)?;
             run.side(servers)
@@ -131,6 +135,21 @@ impl Executor {
         self.end_fork(start)
     }
 
+    /// Volumes that were saved one after another can differ by a committed entry. If a quorum lacks it, the server that
+    /// has it is on a side of its own.
+    fn rejoin_conflicting(&mut self, servers: &[usize]) -> Result<()> {
+        self.require("replication", "fork/not-replicated", 2.0 * RECOVERY + self.join_limit(), |run| {
+            let result = run.try_write_to_all(servers)?.map(drop);
+            for server in servers.iter().filter(|_| result.is_err()) {
+                let state = run.cluster.workload.request(*server, "GET", "operator/autopilot/state", "");
+                if state.is_ok_and(|it| it.status != 200 && it.body.contains("conflict")) {
+                    drop(run.run_once(*server, REJOIN, "rejoin")?);
+                }
+            }
+            Ok(result)
+        })
+    }
+
     fn recover_by_mistake(&mut self, servers: &[usize], keep: Keep, random: &mut impl Rng) -> Result<()> {
         let start = self.journal.now();
         let majority = self.cluster.others(servers);
@@ -142,7 +161,8 @@ impl Executor {
             run.wait(duration)?;
             Ok((run.side(&majority)?, run.side(servers)?))
         })?;
-        self.meet_in_use(majority[0], servers[0])?;
+        self.wait(DISCOVERY + latency_allowance(&self.cluster))?;
+        self.expect_alarm_if_both_serve(majority[0], servers[0])?;
         self.require("original", "fork/side-in-use-stopped", RECOVERY, |run| {
             run.try_write_to_all(&majority[..1])
         })?;
@@ -168,15 +188,15 @@ impl Executor {
         Ok(Side { servers: servers.to_vec(), keys: self.write_to_all(servers)? })
     }
 
-    fn meet(&mut self, a: usize, b: usize) -> Result<()> {
+    pub(super) fn meet(&mut self, a: usize, b: usize) -> Result<()> {
         self.wait(DISCOVERY + latency_allowance(&self.cluster))?;
-        self.expect_one_side(a, b);
+        self.journal.count("checked/two-clusters");
+        split_brain::check_pair(&self.cluster, a, b);
         Ok(())
     }
 
     /// Both sides may go on, because clients use them, but then both must say so.
-    fn meet_in_use(&mut self, a: usize, b: usize) -> Result<()> {
-        self.wait(DISCOVERY + latency_allowance(&self.cluster))?;
+    pub(super) fn expect_alarm_if_both_serve(&mut self, a: usize, b: usize) -> Result<()> {
         self.journal.count("checked/two-clusters");
         if !split_brain::both_take_writes(&self.cluster, a, b) {
             return Ok(());
@@ -190,11 +210,6 @@ impl Executor {
             }
             Ok(Ok(()))
         })
-    }
-
-    pub(super) fn expect_one_side(&self, a: usize, b: usize) {
-        self.journal.count("checked/two-clusters");
-        split_brain::check_pair(&self.cluster, a, b);
     }
 
     /// Continues with one side, and returns the keys that the other has set aside.

@@ -56,6 +56,11 @@ impl PeerClient {
         self.security.certificates.is_some()
     }
 
+    /// Whether a request would show the server's token to any stranger at the address.
+    pub(crate) fn exposes_token(&self) -> bool {
+        !self.uses_tls() && self.security.tokens().server_token.is_some()
+    }
+
     pub(crate) fn is_partitioned(&self, peer: &Peer) -> bool {
         peer.id.as_ref().is_some_and(|id| self.partition.blocks(id))
     }

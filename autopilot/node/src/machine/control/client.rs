@@ -14,7 +14,7 @@ use super::store::ControlStore;
 
 /// Marks a log entry as a control command, in the entry's extensions. Not used if the application's state machine
 /// stores the control state itself.
-pub(crate) const CONTROL_MARKER: &[u8] = b"APc1";
+pub const CONTROL_MARKER: &[u8] = b"APc1";
 /// After this time the outcome of a proposal counts as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -16,7 +16,9 @@ mod state;
 mod store;
 
 pub use crate::compat::deprecated::control::*;
-pub(crate) use client::{CONTROL_MARKER, Control};
+#[doc(hidden)]
+pub use client::CONTROL_MARKER;
+pub(crate) use client::Control;
 pub use command::ControlCommand;
 pub use encoding::{DecodeError, Outcome};
 pub use fields::{KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};

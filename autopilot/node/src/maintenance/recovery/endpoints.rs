@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::introduction::Introduction;
-use super::relatives::Relatives;
+use super::other_sides::OtherSides;
 use super::{meeting, report, set_aside, summary, survivors};
 use crate::cluster::doubts;
 use crate::cluster::peer_client::{Peer, cluster_of};
@@ -48,7 +48,7 @@ pub(crate) struct Recoverer {
     pub(super) replica: Arc<Replica>,
     pub(super) repairer: Repairer,
     pub(super) events: Events,
-    pub(super) relatives: Arc<Relatives>,
+    pub(super) other_sides: Arc<OtherSides>,
     /// Held while this server coordinates a recovery, or changes or chooses a side.
     running: Mutex<()>,
     /// Held while this server executes a step.
@@ -90,14 +90,14 @@ impl Recoverer {
         replica: Arc<Replica>,
         repairer: Repairer,
         events: Events,
-        relatives: Arc<Relatives>,
+        other_sides: Arc<OtherSides>,
     ) -> Arc<Self> {
         Arc::new(Self {
             saved: Mutex::default(),
             replica,
             repairer,
             events,
-            relatives,
+            other_sides,
             running: Mutex::default(),
             stepping: Mutex::default(),
         })
@@ -122,7 +122,7 @@ impl Recoverer {
         let plan = plan::decide(&self.replica.cluster.id, &responses, &declared_lost);
         let choice = self.replica.explain_choice().filter(|_| !plan.as_ref().is_ok_and(|plan| plan.resumes));
         if let Some(choice) = &choice
-            && self.ask_all(self.relatives.peers()).await.iter().any(|(_, it)| it.serves())
+            && self.ask_all(self.other_sides.peers()).await.iter().any(|(_, it)| it.serves())
         {
             return Err(refused(&format!(
                 "a recovery would add a third side; {}",
@@ -255,7 +255,7 @@ impl Recoverer {
             _ => set_aside::save(&self.replica).await?,
         };
         *saved = Some((data, path.clone()));
-        *self.relatives.set_aside.lock() = Some(path.clone());
+        *self.other_sides.set_aside.lock() = Some(path.clone());
         Ok(path)
     }
 

@@ -8,10 +8,11 @@ pub(crate) mod duplicate_id;
 pub(crate) mod endpoints;
 pub(crate) mod introduction;
 pub(crate) mod meeting;
+pub(crate) mod other_sides;
 pub(crate) mod peers_file;
-pub(crate) mod relatives;
 pub(crate) mod report;
 
+mod lost;
 pub(crate) mod set_aside;
 pub(crate) mod sides;
 mod summary;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::endpoints::{RETRY_PAUSE, Recoverer, Step, TIMEOUT, detached, refused};
 use super::introduction::Introduction;
 use super::meeting::{self, Meeting};
-use super::relatives::describe_split;
+use super::other_sides::describe_split;
 use super::report;
 use crate::cluster::peer_client::Peer;
 use crate::cluster::status::Status;
@@ -56,7 +56,13 @@ fn has_conflict(metrics: &Metrics) -> bool {
 
 /// Whether a member of the other side is this server at a former address, and not its replacement or its original.
 fn was_this_server(listed: &Server, metrics: &Metrics, own: &Side, other: &Side) -> bool {
-    if own.fence().is_some_and(|it| matches!(it.reason, Reason::Copy | Reason::Moved)) {
+    // A copy that clients have written to is fenced by a choice, so its fence does not show the proof.
+    let is_copy = own.history.fork_from(&other.history).is_some_and(|fork| {
+        fork.servers
+            .iter()
+            .any(|it| it.0 == listed.id && other.history.has_acknowledged(it, fork.last.index.next()))
+    });
+    if is_copy || own.fence().is_some_and(|it| matches!(it.reason, Reason::Copy | Reason::Moved)) {
         return false;
     }
     // A recovery resets the incarnation, and a configuration has only those of its voters.
@@ -77,7 +83,7 @@ impl Recoverer {
         let deadline = Instant::now() + SEARCH_TIME;
         loop {
             let own = self.side().await?;
-            let mut others = self.ask_all(self.relatives.peers()).await;
+            let mut others = self.ask_all(self.other_sides.candidates(&self.replica, &own)).await;
             others.retain(|(_, other)| own.is_relative(&other.side));
             if own.has_leader || others.iter().any(|(_, it)| it.serves()) || Instant::now() >= deadline {
                 return Ok(others);
@@ -158,8 +164,10 @@ impl Recoverer {
                 .push(format!("On the other side, {} at {} {change}{split}.", other.name, peer.http));
         }
         if others.is_empty() {
-            plan.warnings
-                .push("The other side does not respond. If it runs, both serve until they meet.".to_owned());
+            plan.warnings.push(
+                "This server does not reach the other side. If that runs, both serve until they meet."
+                    .to_owned(),
+            );
         }
         plan.warnings
             .push("The other side keeps its data, but its own writes are missing on this side.".to_owned());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use autopilot_operator::api::repair::{LostServer, RecoveryPlan, Survivor};
+use raft::fence::{Reason, Side};
 use raft::repair::plan::{self, Plan, Report, Response};
 use raft::{Relation, ServerId};
 
@@ -114,25 +115,34 @@ fn about_replaced_log(
     })
 }
 
-/// Says when the lost servers are fenced, and when they are not.
-fn about_returning_servers(source: &Report, name: &str) -> [String; 4] {
+/// Says which side is fenced if the lost servers return.
+fn about_returning_servers(source: &Report, name: &str) -> Vec<String> {
+    if source.side.as_ref().and_then(Side::fence).is_some_and(|it| matches!(it.reason, Reason::Chosen(_))) {
+        return vec![format!(
+            "An operator has chosen another side over that of {name}. If that side returns, it fences this cluster, whatever \
+             clients have written, until you run `operator raft keep` here."
+        )];
+    }
     let is_in_place = source.configuration.server(&source.id).is_some_and(|it| it.address == source.address);
-    let exception = if is_in_place {
-        "The lost servers are not fenced if they form a quorum and acknowledge a write first.".to_owned()
+    let fence = if is_in_place {
+        format!(
+            "A lost server that returns is fenced once it meets {name} at this address, unless the lost servers form a quorum \
+             and acknowledge a write first. It keeps its data."
+        )
     } else {
-        format!("The lost servers are not fenced if they form a quorum, because {name} has a new address.")
+        format!(
+            "{name} has a new address, so a lost server that returns is fenced only if its join addresses lead here."
+        )
     };
-    let outcome = if is_in_place {
-        "Both sides then serve, and raise related-cluster until you run `operator raft keep`."
-    } else {
-        "They then fence this cluster if it has no client's write yet. Otherwise both sides serve, and raise \
-         related-cluster until you run `operator raft keep`."
-    };
-    [
-        "A lost server that returns is fenced when it meets this cluster at an address that it knows. It keeps its data."
+    vec![
+        fence,
+        format!(
+            "If they form a quorum, and their log proves that {name} has an outdated copy of a disk, they are not fenced. They \
+             then fence this cluster, unless a client has written to it."
+        ),
+        "If they form a quorum and neither side is fenced, both sides serve, and raise related-cluster until you run \
+         `operator raft keep`."
             .to_owned(),
-        exception,
-        outcome.to_owned(),
         "Keep clients away from the lost servers until they are fenced or have rejoined: keep them off, or out of DNS \
          and load balancers."
             .to_owned(),

@@ -90,16 +90,16 @@ impl fmt::Display for ClusterMismatch {
 
 /// A server of a cluster that has an ancestor in common with this one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Relative {
+pub(crate) struct RelatedServer {
     pub(crate) http: SocketAddr,
     /// Whether it is at a join address, or where it was as a Raft member. If not, it may be a recovered copy.
     pub(crate) is_at_known_address: bool,
 }
 
-pub(crate) const RELATIVES_MAX: usize = 16;
+pub(crate) const RELATED_MAX: usize = 16;
 
-/// The relatives that have sent a datagram since this map was last emptied, by id.
-pub(super) type Relatives = std::sync::Arc<parking_lot::Mutex<BTreeMap<String, Relative>>>;
+/// The related servers that have sent a datagram since this map was last emptied, by id.
+pub(super) type RelatedServers = std::sync::Arc<parking_lot::Mutex<BTreeMap<String, RelatedServer>>>;
 
 /// The cluster ids of servers seen from other clusters, by address.
 #[derive(Debug, Default)]

@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub use identity::{DATAGRAM_BYTES_MAX, IDENTITY_BYTES_MAX, Identity, Profile};
 pub use member::{Liveness, MemberList, MemberView};
 
-pub(crate) use cluster::{ClusterMismatch, RELATIVES_MAX, Relative};
+pub(crate) use cluster::{ClusterMismatch, RELATED_MAX, RelatedServer};
 use driver::Driver;
 pub(crate) use encryption::{Key, KeyError, Keyring, PlaintextMode};
 use peer_file::KnownPeer;
@@ -296,9 +296,19 @@ impl Members {
         self.published.peers.borrow().iter().find(|peer| peer.id == id).cloned()
     }
 
-    /// Returns the relatives that have been heard since the last call, by id.
-    pub(crate) fn take_relatives(&self) -> std::collections::BTreeMap<String, Relative> {
-        std::mem::take(&mut self.published.relatives.lock())
+    pub(crate) fn known_peers(&self) -> Vec<KnownPeer> {
+        self.published.peers.borrow().to_vec()
+    }
+
+    /// Shows this server to whichever is at that address, without drawing it into the cluster.
+    pub(crate) fn reconnect(&self, address: SocketAddr) {
+        // The caller retries if the request is lost.
+        let _ = self.request(Request::Reconnect(address));
+    }
+
+    /// Returns the related servers that have been heard since the last call, by id.
+    pub(crate) fn take_related(&self) -> std::collections::BTreeMap<String, RelatedServer> {
+        std::mem::take(&mut self.published.related.lock())
     }
 
     /// Watches for another live member with this server's id.

@@ -61,6 +61,8 @@ pub(super) enum Request {
     },
     /// Probe a server whose HTTP address is needed but unknown.
     Find(String),
+    /// Look for the server that was last at this address.
+    Reconnect(SocketAddr),
     /// Mark a member that is down as left.
     ForceLeave {
         /// Its Raft server id.
@@ -121,7 +123,7 @@ pub(super) struct Gossip {
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
     foreign_peers: ForeignPeers,
-    relatives: cluster::Relatives,
+    related: cluster::RelatedServers,
     /// The addresses for which a warning about an unexpected server has been logged.
     logged_addresses: BTreeSet<SocketAddr>,
     address_book: AddressBook,
@@ -139,7 +141,7 @@ pub(super) type Clusters = BTreeMap<String, Option<ClusterId>>;
 /// The watch channels that the gossip task publishes.
 #[derive(Clone, Debug)]
 pub(super) struct Subscriptions {
-    pub(super) relatives: cluster::Relatives,
+    pub(super) related: cluster::RelatedServers,
     pub(super) list: watch::Receiver<MemberList>,
     pub(super) clusters: watch::Receiver<Arc<Clusters>>,
     pub(super) peers: watch::Receiver<Arc<[KnownPeer]>>,
@@ -173,7 +175,7 @@ impl Gossip {
             pending_joins: Vec::new(),
             cluster,
             foreign_peers: ForeignPeers::default(),
-            relatives: Arc::default(),
+            related: Arc::default(),
             logged_addresses: BTreeSet::new(),
             address_book,
             announcer: Announcer::default(),
@@ -186,7 +188,7 @@ impl Gossip {
 
     pub(super) fn published(&self) -> Subscriptions {
         Subscriptions {
-            relatives: Arc::clone(&self.relatives),
+            related: Arc::clone(&self.related),
             list: self.member_list.subscribe(),
             clusters: self.clusters.subscribe(),
             duplicate: self.duplicate.subscribe(),
@@ -307,6 +309,7 @@ impl Gossip {
                 self.set_cluster(cluster);
             }
             Request::Find(id) => self.address_book.expedite(&id),
+            Request::Reconnect(address) => self.reconnect(address),
             Request::ForceLeave { id, forget } => self.force_leave(&id, forget),
             Request::Stop { .. } => unreachable!("handled by the task, which ends with it"),
         }

@@ -298,7 +298,7 @@ fn refused_clone_is_not_taken_for_its_dead_original() {
     assert_eq!(published.peers.borrow()[0].gossip, address_of(1));
     for (number, is_known) in [(2, false), (1, true)] {
         sim.start_with_data(number, "id1", CLUSTER.successor(1));
-        assert_eq!(published.relatives.lock()["id1"].is_at_known_address, is_known);
+        assert_eq!(published.related.lock()["id1"].is_at_known_address, is_known);
         sim.kill(number);
     }
 }

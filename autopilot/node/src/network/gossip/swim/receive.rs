@@ -92,7 +92,7 @@ impl Gossip {
         }
         self.log_foreign(&header.src, from, mismatch);
         if mismatch.remote.generations_after(mismatch.local).is_some() {
-            self.record_relative(&header.src);
+            self.record_related(&header.src);
         }
         // It may have been admitted before it advertised a cluster id.
         let known = self.known(address).filter(|known| cluster::advertised_id(known).is_none()).cloned();
@@ -121,12 +121,12 @@ impl Gossip {
         }
     }
 
-    fn record_relative(&self, Identity { address, profile, .. }: &Identity) {
+    fn record_related(&self, Identity { address, profile, .. }: &Identity) {
         let is_at_known_address =
             self.join_addresses.contains(address) || self.address_book.is_at_member_address(profile);
-        let mut relatives = self.relatives.lock();
-        if let Some(http) = profile.http.filter(|_| relatives.len() < cluster::RELATIVES_MAX) {
-            relatives.insert(profile.id.clone(), cluster::Relative { http, is_at_known_address });
+        let mut related = self.related.lock();
+        if let Some(http) = profile.http.filter(|_| related.len() < cluster::RELATED_MAX) {
+            related.insert(profile.id.clone(), cluster::RelatedServer { http, is_at_known_address });
         }
     }
 

@@ -1,13 +1,12 @@
-//! The cases in which a server's data and its cluster part ways: the cluster was recovered without it, its committed
-//! entries conflict with the leader's, or its state has diverged and is replaced.
+//! Shows this server's side to others, and obeys the fences that [`crate::fence`] decides.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId};
+use raft_types::{ClusterId, History, Incarnation, LogIndex, ServerId};
 
 use super::landmark;
-use super::message::{EntryKind, SnapshotMeta};
+use super::message::EntryKind;
 use super::state::{MEMORY, RaftCore};
 use crate::fence::{self, Contact, Fence, Record, Side, Usage};
 
@@ -30,8 +29,8 @@ impl RaftCore {
         self.integrity.meeting_timeout = timeout;
     }
 
-    /// The cluster id with which to refuse a request from the cluster `sender`. The id of a later generation fences a
-    /// sender that holds no meetings, so it is withheld unless this side [replaces](Side::replaces) the sender's.
+    /// The cluster id with which to refuse a request from the cluster `sender`. A sender that cannot meet this server
+    /// fences itself if it gets the id of a recovery of its cluster. So it gets that id only if this side [replaces](Side::replaces) it.
     #[must_use]
     pub fn cluster_for_refusal(&self, sender: Option<ClusterId>) -> Option<ClusterId> {
         let is_unproven = |own: &ClusterId| {
@@ -79,12 +78,12 @@ impl RaftCore {
         self.history.mark_at(index).is_none_or(|(term, _)| term >= first_term).then_some(index)
     }
 
-    /// The other sides between which and this one only an operator decides, because a fence was withheld.
+    /// The other sides with which this one is [undecided](crate::fence).
     pub fn undecided(&self) -> impl Iterator<Item = ClusterId> {
         // The record may be from before a detach.
-        let is_relative =
+        let has_common_origin =
             |it: &ClusterId| self.cluster().is_some_and(|own| it.generations_after(own).is_some());
-        self.integrity.record.undecided.iter().copied().filter(is_relative)
+        self.integrity.record.undecided.iter().copied().filter(has_common_origin)
     }
 
     /// Obeys the leader's record of an undecided side.
@@ -99,13 +98,13 @@ impl RaftCore {
     pub fn meet(&mut self, other: &Side, contact: Contact) {
         let side = self.side().after_meeting(other, contact);
         if other.history.cluster() == self.cluster() && side.is_relative(other) {
-            self.record_contest();
+            self.record_shared_id();
         }
         self.record_meeting(other.history.cluster());
-        self.adopt_verdicts(side);
+        self.adopt_fences(side);
     }
 
-    pub(super) fn adopt_verdicts(&mut self, side: Side) {
+    pub(super) fn adopt_fences(&mut self, side: Side) {
         let record = &mut self.integrity.record;
         let earlier = std::mem::replace(&mut record.undecided, side.undecided.clone());
         (record.fences, record.choice) = (side.fences, side.choice);
@@ -166,64 +165,5 @@ impl RaftCore {
         let left = left.iter().filter(|id| self.configuration().server(id).is_none());
         let all = left.map(|id| (id, Incarnation::BOOTSTRAP, History::LEFT)).chain(followers).chain([own]);
         landmark::encode_acknowledgements(all.filter(|(.., index)| *index > LogIndex::ZERO))
-    }
-
-    /// The index of an entry that differs from the leader's, although it is committed or has the same term. A majority
-    /// must have lost data, so this server keeps its own and ignores that leader, until another has the entry.
-    #[must_use]
-    pub const fn conflict(&self) -> Option<LogIndex> {
-        self.integrity.record.conflict
-    }
-
-    /// Returns a last write with the commit index, so that the latest entries stay protected across a stop.
-    #[cfg(feature = "tokio")]
-    pub(crate) fn final_write(&mut self) -> Option<super::Write> {
-        if self.storage_failed() || self.commit <= self.writes.commit() {
-            return None;
-        }
-        // A store may skip a write that has nothing but the commit index.
-        self.save_vote(self.hard_state.voted_for.clone());
-        self.writes.flush(self.now, self.log.last().index, self.commit)
-    }
-
-    /// Records that the leader has another entry at this index, which matters if it is committed here.
-    pub(super) fn record_mismatch(&mut self, index: LogIndex) {
-        if index <= self.commit && !self.may_hold_uncommitted_restore() {
-            self.record_conflict(index);
-        }
-    }
-
-    pub(super) fn record_conflict(&mut self, index: LogIndex) {
-        self.integrity.record.conflict.get_or_insert(index);
-        self.abandon_leader();
-    }
-
-    /// The index at which a snapshot from elsewhere last replaced the state; zero if none has since the start.
-    #[must_use]
-    pub const fn restored_index(&self) -> LogIndex {
-        self.integrity.restored
-    }
-
-    /// Checks that another server's snapshot at `last` may replace a state that has been given the entries up to
-    /// `dispatched`.
-    ///
-    /// # Errors
-    /// The reason why not.
-    pub fn check_replacement(&self, last: EntryId, dispatched: LogIndex) -> Result<(), &'static str> {
-        if last.index < dispatched || last.index <= self.snapshot_last().index {
-            Err("the snapshot is not newer than this server's state")
-        } else if last.index > self.commit || self.log_lacks_entry(last) || self.is_abandoning_restore() {
-            Err("the snapshot does not end at a committed entry of this server's log")
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Records that this snapshot, which was reported with [`Input::SnapshotTaken`](super::Input::SnapshotTaken),
-    /// replaces the state. Call [`RaftCore::step`] next.
-    pub fn state_replaced(&mut self, meta: &SnapshotMeta) {
-        self.integrity.restored = meta.last.index;
-        // A restart must not fall back to an older snapshot, which may hold the diverged state.
-        self.compact_to_snapshot();
     }
 }

@@ -1,5 +1,5 @@
-//! Meets the servers of another side that gossip or Raft comes across, and tells this cluster's servers
-//! about the fences that result.
+//! Meets the servers of another side that gossip or Raft comes across, or that a recovery has lost, and tells this
+//! cluster's servers about the fences that result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -7,55 +7,60 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot_operator::clock::unix_ms;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::fence::Side;
-use raft::{ClusterId, LogIndex, ServerId};
-use tokio::time::{Instant, sleep, timeout};
+use raft::{ClusterId, LogIndex, ProposeError, Role, ServerId};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::introduction::Introduction;
 use super::meeting::{self, Meeting};
-use super::{report, set_aside};
+use super::{lost, report, set_aside};
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
 use crate::cluster::status::{Status, entries};
-use crate::network::gossip::{Liveness, RELATIVES_MAX};
+use crate::network::gossip::{Liveness, RELATED_MAX};
 use crate::system::ticks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// After this time, a [contact](raft::fence::Contact) has lasted.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
+/// How often a leader calls the [lost](lost) servers.
+const CALL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a leader records acknowledgements while its log grows.
 const RECORD_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What this server knows about other sides.
 #[derive(Default)]
-pub(crate) struct Relatives {
+pub(crate) struct OtherSides {
     /// Those that responded in the last round.
-    met: Mutex<Vec<Relative>>,
+    met: Mutex<Vec<OtherServer>>,
+    /// Lost servers that have responded since the last round.
+    found: Mutex<Vec<Peer>>,
     /// The newest directory with data from before a rejoin.
     pub(crate) set_aside: Mutex<Option<PathBuf>>,
 }
 
 /// What has separated two sides. Only a recovery changes the cluster id.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kinship {
+pub(crate) enum Cause {
     Recovery,
     Rollback,
 }
 
 /// A server of another side.
-struct Relative {
+struct OtherServer {
     peer: Peer,
-    kinship: Kinship,
+    cause: Cause,
     introduction: Introduction,
     description: String,
 }
 
-/// When each relative was first seen, and whether gossip knows its address, by id and HTTP address.
+/// When each server was first seen, and whether gossip knows its address, by id and HTTP address.
 type Watched = BTreeMap<(String, SocketAddr), (Instant, bool)>;
 
-impl Relatives {
+impl OtherSides {
     pub(crate) fn ids(&self) -> BTreeSet<ServerId> {
         self.met.lock().iter().map(|it| it.introduction.id.clone()).collect()
     }
@@ -64,12 +69,18 @@ impl Relatives {
         self.met.lock().iter().map(|it| it.peer.clone()).collect()
     }
 
+    /// Whether another side serves beside this server's, or may do so.
+    pub(crate) fn do_both_serve(&self, replica: &Replica) -> bool {
+        let (metrics, met) = (replica.raft.current_metrics(), self.met.lock());
+        let is_unknown = met.is_empty() && !metrics.undecided.is_empty();
+        metrics.leader.is_some() && (is_unknown || met.iter().any(|it| it.introduction.serves()))
+    }
+
     /// The text of the finding that the server `name` raises. Both sides raise it.
-    pub(crate) fn describe(&self, name: &str, kinship: Kinship) -> Option<String> {
+    pub(crate) fn describe(&self, name: &str, cause: Cause) -> Option<String> {
         let met = self.met.lock();
-        let servers: Vec<_> =
-            met.iter().filter(|it| it.kinship == kinship).map(|it| &*it.description).collect();
-        let cause = if kinship == Kinship::Recovery { "recovery" } else { "rollback" };
+        let servers: Vec<_> = met.iter().filter(|it| it.cause == cause).map(|it| &*it.description).collect();
+        let cause = if cause == Cause::Recovery { "recovery" } else { "rollback" };
         let advice = match met.iter().all(|it| it.introduction.is_fenced) {
             true => {
                 "`operator raft rejoin` moves a fenced server to this side, setting its data aside, and `operator raft keep` \
@@ -90,7 +101,7 @@ impl Relatives {
         (!undecided.is_empty()).then(|| {
             format!(
                 "{name} has met the other side of a recovery, cluster {clusters}, which may still serve and does not respond on \
-                 its HTTP port. Neither was fenced, because clients use the side that would be. `operator raft keep` chooses \
+                 its HTTP port. Neither is fenced. `operator raft keep` chooses \
                  the side of the server that it is run against"
             )
         })
@@ -98,7 +109,66 @@ impl Relatives {
 
     /// Runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>, replica: Arc<Replica>) {
-        tokio::join!(self.watch(&replica), spread_fences(&replica), self.keep_records(&replica));
+        tokio::join!(
+            self.watch(&replica),
+            self.search(&replica),
+            spread_fences(&replica),
+            self.keep_records(&replica)
+        );
+    }
+
+    /// Calls the lost servers after each election of this server, and then regularly.
+    async fn search(&self, replica: &Replica) {
+        let mut changes = replica.raft.status_changes();
+        loop {
+            let is_leading = |it: &Arc<raft::Metrics>| it.role == Role::Leader && it.ready;
+            let Ok(term) = changes.wait_for(is_leading).await.map(|it| it.term) else { return };
+            let next = Instant::now() + CALL_INTERVAL;
+            if let Err(error) = self.call_lost_servers(replica).await {
+                tracing::debug!(%error, "the lost servers are not stored yet");
+            }
+            drop(timeout_at(next, changes.wait_for(|it| it.term != term)).await);
+        }
+    }
+
+    async fn call_lost_servers(&self, replica: &Replica) -> Result<(), ProposeError> {
+        let Replica { cluster, control, raft, .. } = replica;
+        let Ok(own) = raft.side().await else { return Ok(()) };
+        lost::update(replica, &own.history).await?;
+        let calls = lost::wanted(&control.state(), &own.history, unix_ms()).into_iter().map(async |server| {
+            // Gossip carries no secret, but a stranger with another key would report it. So it comes second.
+            let exposes_token = cluster.peers.exposes_token();
+            let other = if exposes_token { None } else { meeting::ask(replica, &server.peer()).await };
+            let is_found = other.is_some_and(|it| own.is_relative(&it.side));
+            if is_found {
+                self.found.lock().push(server.peer());
+            }
+            // That makes the other side watch this one too.
+            if is_found || exposes_token {
+                cluster.members.reconnect(server.gossip);
+            }
+            server
+        });
+        for server in join_all(calls).await {
+            let is_fenced = |it: &OtherServer| it.peer.http == server.http && it.introduction.is_fenced;
+            if self.met.lock().iter().any(is_fenced) {
+                lost::forget(replica, &server).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The servers that may belong to another side. Only the leader has met the lost ones.
+    pub(super) fn candidates(&self, replica: &Replica, own: &Side) -> Vec<Peer> {
+        let mut peers = self.peers();
+        if !replica.cluster.peers.exposes_token() {
+            for server in lost::wanted(&replica.control.state(), &own.history, unix_ms()) {
+                if peers.iter().all(|it| it.http != server.http) {
+                    peers.push(server.peer());
+                }
+            }
+        }
+        peers
     }
 
     async fn watch(&self, replica: &Replica) {
@@ -109,7 +179,8 @@ impl Relatives {
                 () = ticks::next(INTERVAL) => {}
                 Ok(()) = changes.changed() => {}
             }
-            for peer in suspects(replica) {
+            let found = std::mem::take(&mut *self.found.lock());
+            for peer in suspects(replica).into_iter().chain(found) {
                 watched.entry((peer.id.unwrap_or_default(), peer.http)).or_insert((Instant::now(), false));
             }
             let undecided = replica.raft.current_metrics().undecided.clone();
@@ -118,17 +189,17 @@ impl Relatives {
                     watched.insert(server, (Instant::now(), false));
                 }
             }
-            for (id, relative) in replica.cluster.members.take_relatives() {
-                watched.entry((id, relative.http)).or_insert((Instant::now(), false)).1 =
-                    relative.is_at_known_address;
+            for (id, server) in replica.cluster.members.take_related() {
+                watched.entry((id, server.http)).or_insert((Instant::now(), false)).1 =
+                    server.is_at_known_address;
             }
             let visits = watched.into_iter().map(async |(key, (since, is_known))| {
                 let peer = Peer { id: Some(key.0.clone()), http: key.1 };
-                let relative = visit(replica, peer, is_known, since.elapsed() >= SETTLE_TIME).await?;
-                Some((relative, (key, (since, is_known))))
+                let server = visit(replica, peer, is_known, since.elapsed() >= SETTLE_TIME).await?;
+                Some((server, (key, (since, is_known))))
             });
-            let met: Vec<Relative>;
-            (met, watched) = join_all(visits).await.into_iter().flatten().take(RELATIVES_MAX).unzip();
+            let met: Vec<OtherServer>;
+            (met, watched) = join_all(visits).await.into_iter().flatten().take(RELATED_MAX).unzip();
             let serving = met.iter().find(|it| it.introduction.serves());
             // A side that has fallen silent may only be restarting.
             if serving.is_some()
@@ -173,12 +244,12 @@ fn suspects(replica: &Replica) -> Vec<Peer> {
 async fn known_to_members(replica: &Replica) -> Vec<(String, SocketAddr)> {
     let members = live_members(replica);
     let responses = join_all(members.iter().map(|(peer, _)| meeting::ask(replica, peer))).await;
-    responses.into_iter().flatten().flat_map(|it| it.undecided_servers).take(RELATIVES_MAX).collect()
+    responses.into_iter().flatten().flat_map(|it| it.undecided_servers).take(RELATED_MAX).collect()
 }
 
-fn servers_of(clusters: &[ClusterId], met: &[Relative]) -> Vec<(String, SocketAddr)> {
+fn servers_of(clusters: &[ClusterId], met: &[OtherServer]) -> Vec<(String, SocketAddr)> {
     let mut servers = Vec::new();
-    for Relative { peer, introduction, .. } in met {
+    for OtherServer { peer, introduction, .. } in met {
         if introduction.side.history.cluster().is_some_and(|it| clusters.contains(&it)) {
             servers.push((introduction.id.to_string(), peer.http));
         }
@@ -194,9 +265,9 @@ fn live_members(Replica { cluster, .. }: &Replica) -> Vec<(Peer, u64)> {
     others.filter_map(|it| Some((cluster.leader.http_of(it)?, it.generation()))).collect()
 }
 
-/// Meets a server, and describes it if it is a relative. Gossip may be less secured than HTTP, so only its introduction
+/// Meets a server, and describes it if it belongs to another side. Gossip may be less secured than HTTP, so only its introduction
 /// counts.
-async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) -> Option<Relative> {
+async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) -> Option<OtherServer> {
     let mut other = meeting::ask(replica, &peer).await?;
     let members = replica.raft.configuration().configuration;
     let is_member = members.server(&other.id).is_some_and(|it| it.address == other.raft);
@@ -218,12 +289,9 @@ async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) 
         peer.http,
         describe_split(&replica.config.node_name, &own, &other)
     );
-    let kinship = if own.history.cluster() == other.side.history.cluster() {
-        Kinship::Rollback
-    } else {
-        Kinship::Recovery
-    };
-    Some(Relative { peer, kinship, introduction: other, description })
+    let cause =
+        if own.history.cluster() == other.side.history.cluster() { Cause::Rollback } else { Cause::Recovery };
+    Some(OtherServer { peer, cause, introduction: other, description })
 }
 
 /// Says where two sides part and what each has committed since, as the end of a sentence about `other`.
