@@ -55,12 +55,71 @@ pub(crate) struct Credentials {
     token: Arc<Mutex<Option<Secret>>>,
     /// The token's file, if it can be read again.
     token_file: Option<PathBuf>,
-    /// `None` for plain HTTP.
-    pub(super) tls: Option<TlsConfig>,
+    /// `None` for plain HTTP. Shared like the token.
+    tls: Option<Arc<Mutex<Tls>>>,
     pub(super) server_name: Option<String>,
 }
 
+/// The TLS settings of a client, and their files.
+#[derive(Debug)]
+struct Tls {
+    ca_file: PathBuf,
+    /// The client's certificate and key.
+    identity_files: Option<(PathBuf, PathBuf)>,
+    /// The contents of the files when they were last loaded. `None` if they cannot be read again.
+    contents: Option<Vec<Vec<u8>>>,
+    config: TlsConfig,
+    has_changed: bool,
+}
+
+impl Tls {
+    fn load(ca_file: PathBuf, identity_files: Option<(PathBuf, PathBuf)>) -> Result<Self, FileError> {
+        let contents = read_all(&ca_file, identity_files.as_ref());
+        let identity = identity_files.as_ref().map(|(certificate, key)| load_client_cert(certificate, key));
+        let identity = identity.transpose()?;
+        let config = tls_config(&certificates(&ca_file)?, identity);
+        Ok(Self { ca_file, identity_files, contents, config, has_changed: false })
+    }
+
+    /// Loads the files again if they have changed. Unusable ones may be in the middle of a change, so the settings then stay.
+    fn refresh(&mut self) {
+        let contents =
+            self.contents.as_ref().and_then(|_| read_all(&self.ca_file, self.identity_files.as_ref()));
+        if contents.is_some()
+            && contents != self.contents
+            && let Ok(loaded) = Self::load(self.ca_file.clone(), self.identity_files.clone())
+        {
+            *self = Self { contents, has_changed: true, ..loaded };
+        }
+    }
+}
+
+fn read_all(ca_file: &Path, identity_files: Option<&(PathBuf, PathBuf)>) -> Option<Vec<Vec<u8>>> {
+    let mut files = vec![ca_file];
+    files.extend(identity_files.into_iter().flat_map(|(certificate, key)| [&**certificate, key]));
+    if files.iter().any(|file| !can_be_read_again(file)) {
+        return None;
+    }
+    files.into_iter().map(|file| input::read(file, Kind::Pem).ok().map(|bytes| bytes.to_vec())).collect()
+}
+
+fn can_be_read_again(file: &Path) -> bool {
+    !input::is_stream(file) && !input::is_descriptor(file)
+}
+
 impl Credentials {
+    /// Returns the TLS settings; `None` for plain HTTP.
+    pub(super) fn tls(&self) -> Option<TlsConfig> {
+        Some(self.tls.as_ref()?.lock().config.clone())
+    }
+
+    /// Returns the current TLS settings if their files have changed since the command began, as in a rotation of the CA.
+    pub(super) fn changed_tls(&self) -> Option<TlsConfig> {
+        let mut tls = self.tls.as_ref()?.lock();
+        tls.refresh();
+        tls.has_changed.then(|| tls.config.clone())
+    }
+
     pub(super) fn token(&self) -> Option<Secret> {
         self.token.lock().clone()
     }
@@ -99,19 +158,24 @@ impl AccessArgs {
                 (path.as_deref().map(read_token).transpose()?, path)
             }
         };
-        let token_file = token_file.filter(|path| !input::is_stream(path) && !input::is_descriptor(path));
+        let token_file = token_file.filter(|path| can_be_read_again(path));
         let ca_file = file(&self.ca_file, "CACERT");
-        let client_cert = match (file(&self.client_cert, "CLIENT_CERT"), file(&self.client_key, "CLIENT_KEY"))
-        {
-            (Some(certificate), Some(key)) => Some(load_client_cert(&certificate, &key)?),
-            (None, None) => None,
-            (Some(file), None) | (None, Some(file)) => {
-                return Err(file_error(&file, "--client-cert and --client-key must be used together"));
+        let identity_files =
+            match (file(&self.client_cert, "CLIENT_CERT"), file(&self.client_key, "CLIENT_KEY")) {
+                (Some(certificate), Some(key)) => Some((certificate, key)),
+                (None, None) => None,
+                (Some(file), None) | (None, Some(file)) => {
+                    return Err(file_error(&file, "--client-cert and --client-key must be used together"));
+                }
+            };
+        let tls = match (ca_file, identity_files) {
+            (Some(ca_file), identity_files) => {
+                Some(Arc::new(Mutex::new(Tls::load(ca_file, identity_files)?)))
             }
+            // They are unused, but a mistake in them is still reported.
+            (None, Some((certificate, key))) => load_client_cert(&certificate, &key).map(|_| None)?,
+            (None, None) => None,
         };
-        let tls = ca_file
-            .map(|file| Ok::<_, FileError>(tls_config(&certificates(&file)?, client_cert)))
-            .transpose()?;
         let server_name = self.tls_server_name.clone().or_else(|| env_var("TLS_SERVER_NAME"));
         Ok(Credentials { token: Arc::new(Mutex::new(token)), token_file, tls, server_name })
     }

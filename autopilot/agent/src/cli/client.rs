@@ -11,6 +11,7 @@ use autopilot_operator::http::params::encode;
 use autopilot_operator::typed;
 use raft::transport::tls::rustls::{self, CertificateError};
 use serde::de::DeserializeOwned;
+use ureq::tls::TlsConfig;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
@@ -212,26 +213,9 @@ impl Client {
         timeout: Duration,
         credentials: Credentials,
     ) -> Result<Self, RequestError> {
-        let base_url = normalize_address(address, credentials.tls.is_some())?;
-        let config = ureq::Agent::config_builder()
-            .timeout_global(Some(timeout))
-            // Shorter than the global timeout, so that the two can be told apart.
-            .timeout_connect(Some(CONNECT_TIMEOUT.min(timeout / 2)))
-            .http_status_as_error(false)
-            // A web proxy from the environment would otherwise receive requests for 127.0.0.1.
-            .proxy(None)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            // A pooled connection to a server that was killed since would fail the next request.
-            .max_idle_connections(0);
-        let agent = match &credentials.tls {
-            Some(tls) => ureq::Agent::with_parts(
-                config.tls_config(tls.clone()).build(),
-                DefaultConnector::default(),
-                FixedResolver { base_url: base_url.clone(), inner: DefaultResolver::default() },
-            ),
-            None => config.build().into(),
-        };
+        let tls = credentials.tls();
+        let base_url = normalize_address(address, tls.is_some())?;
+        let agent = build_agent(&base_url, timeout, tls);
         Ok(Self { agent, base_url, credentials, stale: false, timeout })
     }
 
@@ -247,6 +231,14 @@ impl Client {
     /// Returns a client for requests that may take hours. The caller must detect a stall.
     pub(crate) fn patient(&self) -> Result<Self, RequestError> {
         Self::with_credentials(&self.base_url, Duration::from_secs(24 * 3600), self.credentials.clone())
+    }
+
+    /// A long command can outlive its certificates.
+    fn agent(&self) -> ureq::Agent {
+        match self.credentials.changed_tls() {
+            Some(tls) => build_agent(&self.base_url, self.timeout, Some(tls)),
+            None => self.agent.clone(),
+        }
     }
 
     /// Returns `SCHEME://HOST:PORT`.
@@ -300,9 +292,9 @@ impl Client {
         }
         let malformed = |error: ureq::http::Error| self.transport_error(error.into());
         let result = match request.method {
-            Method::Get | Method::Delete => self.agent.run(builder.body(()).map_err(malformed)?),
+            Method::Get | Method::Delete => self.agent().run(builder.body(()).map_err(malformed)?),
             Method::Put | Method::Post => {
-                self.agent.run(builder.body(request.body.as_slice()).map_err(malformed)?)
+                self.agent().run(builder.body(request.body.as_slice()).map_err(malformed)?)
             }
         };
         let mut response = result.map_err(|error| self.transport_error(error))?;
@@ -339,11 +331,11 @@ impl Client {
         let token = token.as_ref().map(|token| token.reveal());
         let result = match body {
             None => {
-                let get = self.agent.get(url).config().timeout_global(None).build();
+                let get = self.agent().get(url).config().timeout_global(None).build();
                 token.into_iter().fold(get, |get, token| get.header(TOKEN, token)).call()
             }
             Some((size, body)) => {
-                let put = self.agent.put(url).config().timeout_global(None).build();
+                let put = self.agent().put(url).config().timeout_global(None).build();
                 let put = token.into_iter().fold(put, |put, token| put.header(TOKEN, token));
                 let put = size.into_iter().fold(put, |put, size| put.header("Content-Length", size));
                 put.send(ureq::SendBody::from_owned_reader(body))
@@ -465,6 +457,28 @@ impl Client {
             ureq::Error::Io(error) if is_tls_error(&error) => tls_error(base_url, &error),
             other => RequestError::Broken { base_url, reason: other.to_string() },
         }
+    }
+}
+
+fn build_agent(base_url: &str, timeout: Duration, tls: Option<TlsConfig>) -> ureq::Agent {
+    let config = ureq::Agent::config_builder()
+        .timeout_global(Some(timeout))
+        // Shorter than the global timeout, so that the two can be told apart.
+        .timeout_connect(Some(CONNECT_TIMEOUT.min(timeout / 2)))
+        .http_status_as_error(false)
+        // A web proxy from the environment would otherwise receive requests for 127.0.0.1.
+        .proxy(None)
+        .max_redirects(0)
+        .max_redirects_will_error(false)
+        // A pooled connection to a server that was killed since would fail the next request.
+        .max_idle_connections(0);
+    match tls {
+        Some(tls) => ureq::Agent::with_parts(
+            config.tls_config(tls).build(),
+            DefaultConnector::default(),
+            FixedResolver { base_url: base_url.to_owned(), inner: DefaultResolver::default() },
+        ),
+        None => config.build().into(),
     }
 }
 

@@ -30,6 +30,7 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::service::Service;
+use super::{KEY_ROUTE, SESSION_LIST_ROUTE};
 use crate::kv::{Subscription, Topic};
 
 const INDEX: &str = "x-consul-index";
@@ -63,10 +64,7 @@ pub(super) async fn read(
 ) -> Result<Reply, ApiError> {
     let blocking = call.params.blocking()?;
     let read = Read { service, call, consistency: call.params.consistency()?, topic, query };
-    let Some(blocking) = blocking else {
-        let ((reply, _), read_by) = read.once(read.consistency).await?;
-        return Ok(with_source(reply, read.consistency, read_by));
-    };
+    let Some(blocking) = blocking else { return read.plain().await };
     tokio::select! {
         biased;
         reply = Box::pin(read.watch(blocking)) => reply,
@@ -82,7 +80,39 @@ struct Current {
     read_by: ReadBy,
 }
 
+impl Current {
+    /// Takes the index that the leader gave before this read, unless the local one has changed since `local_before`. Then
+    /// the data has changed, at the same index on every server.
+    fn with_index(self, leaders_index: Option<u64>, local_before: u64) -> Self {
+        match leaders_index {
+            Some(index) if self.index == local_before => {
+                Self { reply: self.reply.with_header(INDEX, index), index, ..self }
+            }
+            _ => self,
+        }
+    }
+}
+
 impl Read<'_> {
+    async fn plain(&self) -> Result<Reply, ApiError> {
+        // In the default mode, a follower gets only large reads.
+        let is_large = self.consistency == Consistency::Default && !self.service.node.is_leader();
+        if is_large
+            && !matches!(self.topic, Topic::Key(_))
+            && let Some(local_index) = self.service.store.try_index_of(self.topic)
+        {
+            let leaders_index = self.leaders_index().await;
+            return Ok(self.local().await?.with_index(leaders_index, local_index).reply);
+        }
+        Ok(self.local().await?.reply)
+    }
+
+    /// Asks only for the index, because a large body would take the leader's memory.
+    async fn leaders_index(&self) -> Option<u64> {
+        let route = if matches!(self.topic, Topic::Sessions) { SESSION_LIST_ROUTE } else { KEY_ROUTE };
+        self.service.node.index_at_leader(route, self.call).await
+    }
+
     async fn watch(&self, blocking: Blocking) -> Result<Reply, ApiError> {
         let Service { node, store, .. } = self.service;
         let started = Instant::now();
@@ -187,22 +217,21 @@ impl Read<'_> {
     }
 
     /// Snapshots do not record deletions, so servers disagree about the index of a prefix or a missing key. Unless the
-    /// client has `known` the local index, it gets the leader's, like every other small read that is not stale.
+    /// client has `known` the local index, it gets the leader's, like every other read that is not stale.
     async fn current(&self, known: u64) -> Result<Current, ApiError> {
         let node = &self.service.node;
         let mut local = self.across_elections().await?;
         let is_exact = matches!(self.topic, Topic::Key(_)) && local.reply.status.is_success();
         let is_large = local.reply.memory_bytes() > SMALL_BYTES;
-        if is_exact
-            || is_large
-            || local.index == known
-            || self.consistency == Consistency::Stale
-            || node.is_leader()
-        {
+        if is_exact || local.index == known || self.consistency == Consistency::Stale || node.is_leader() {
             return Ok(local);
         }
         // Thousands of these may wait for the leader at once.
         local.reply = Reply::empty();
+        if is_large {
+            let leaders_index = self.leaders_index().await;
+            return Ok(self.across_elections().await?.with_index(leaders_index, local.index));
+        }
         if let Ok(Ok(reply)) = timeout(LEADER_TIMEOUT, node.read_at_leader(self.call)).await
             && let Some(index) = reply.header(INDEX).and_then(|text| text.parse().ok())
         {
@@ -213,17 +242,23 @@ impl Read<'_> {
 
     async fn across_elections(&self) -> Result<Current, ApiError> {
         loop {
-            match self.once(self.consistency).await {
-                Ok(((reply, index), read_by)) => {
-                    let reply = with_source(reply, self.consistency, read_by);
-                    return Ok(Current { reply, index, local_index: index, read_by });
-                }
+            match self.local().await {
                 Err(error) if error.may_be_retried() && self.consistency != Consistency::Stale => {}
-                Err(error) => return Err(error),
+                result => return result,
             }
             sleep(RETRY_PAUSE).await;
             let _ = self.service.node.raft().status_changes().wait_for(|it| it.leader.is_some()).await;
         }
+    }
+
+    async fn local(&self) -> Result<Current, ApiError> {
+        let ((reply, index), read_by) = self.once(self.consistency).await?;
+        Ok(Current {
+            reply: with_source(reply, self.consistency, read_by),
+            index,
+            local_index: index,
+            read_by,
+        })
     }
 
     async fn once(&self, consistency: Consistency) -> Result<((Reply, u64), ReadBy), ApiError> {

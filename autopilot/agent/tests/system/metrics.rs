@@ -31,6 +31,8 @@ async fn documented_metrics_are_exported() {
     let mut expected: BTreeSet<&str> = DOCUMENTS.into_iter().flat_map(metric_names).collect();
     // Only a server with a certificate exports this one, and the test in `embedded.rs` checks it.
     assert!(expected.remove("consul_agent_tls_cert_expiry"));
+    // It has a series only while there is a finding. The live tests of two sides check it.
+    assert!(expected.remove("autopilot_findings"));
     assert!(expected.len() > 10, "{expected:?}");
     for name in expected {
         // Only a server with a backup schedule has the metrics of backups.

@@ -55,18 +55,30 @@ async fn blocking_query_survives_leader_failover() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_follower_reports_the_index_of_the_leader() {
+    follower_reports_the_index_of_the_leader(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_response_has_the_index_of_the_leader() {
+    follower_reports_the_index_of_the_leader(100_000).await;
+}
+
+async fn follower_reports_the_index_of_the_leader(value_bytes: usize) {
     let mut cluster = Cluster::start(3).await;
-    call_ok(&cluster[0], "PUT", "/v1/kv/a/k").await;
+    call(&cluster[0], "PUT", "/v1/kv/a/k", vec![b'v'; value_bytes]).await.assert_status(StatusCode::OK);
     write(&cluster[0], "later").await;
     wait_for(&cluster[2], "/v1/kv/k?raw&stale", |response| response.text() == "later").await;
     cluster[2].raft().snapshot().await.expect("a snapshot");
     let config = cluster.crash(2).await;
     cluster.launch(config).await;
     let follower = &cluster[2];
-    let index = get(follower, "/v1/kv/a/?keys").await.index();
-    assert!(get(follower, "/v1/kv/a/?keys&stale").await.index() > index, "a snapshot has no deletions");
+    let index = get(&cluster[0], "/v1/kv/a/?recurse").await.index();
+    // Only a current follower serves a large response itself.
+    wait_until("a current follower", async || staleness(follower.raft()) < Duration::from_secs(1)).await;
+    assert_eq!(get(follower, "/v1/kv/a/?recurse").await.index(), index);
+    assert!(get(follower, "/v1/kv/a/?recurse&stale").await.index() > index, "a snapshot has no deletions");
 
-    let path = format!("/v1/kv/a/?keys&index={index}");
+    let path = format!("/v1/kv/a/?recurse&index={index}");
     assert_eq!(get(follower, &format!("{path}&wait=50ms")).await.index(), index);
     let (woken, ()) = tokio::join!(get(follower, &path), async {
         wait_for_watches(follower, 1).await;

@@ -88,6 +88,8 @@ struct TlsSection {
 struct TokenEntry {
     name: String,
     hash: Option<String>,
+    /// The token that `hash` replaces. Both are valid during a rotation.
+    previous_hash: Option<String>,
     /// The file that holds the secret itself. Only the token with which servers authenticate each other has one.
     file: Option<PathBuf>,
     /// The key prefixes that the token may read.
@@ -209,7 +211,7 @@ impl TlsSection {
 fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
     let mut tokens = Tokens::default();
     for entry in entries {
-        let TokenEntry { name, hash, file, read, write, operate } = entry;
+        let TokenEntry { name, hash, previous_hash, file, read, write, operate } = entry;
         let permissions = Permissions { read, write, operate, server: file.is_some() };
         // The name may be the token itself, put there by mistake.
         let shown = redact::text(&name);
@@ -223,6 +225,9 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
             || (name == ANONYMOUS && tokens.anonymous.is_some())
         {
             return invalid("token.name", format!("duplicate token name {shown:?}; rename one of them"));
+        }
+        if previous_hash.is_some() && hash.is_none() {
+            return invalid("token.previous_hash", format!("{shown:?} needs a hash too"));
         }
         if name == ANONYMOUS {
             if hash.is_some() || file.is_some() {
@@ -258,13 +263,16 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
                 );
             }
         };
-        if tokens.known.iter().any(|token| token.hash == hash) {
-            return invalid(
-                "token.hash",
-                format!("{shown:?} has the same hash as another token; remove one of them"),
-            );
+        let previous_hash = previous_hash.map(|text| parse_hash(&shown, &text)).transpose()?;
+        for hash in [hash].into_iter().chain(previous_hash) {
+            if tokens.known.iter().any(|token| token.hash == hash) {
+                return invalid(
+                    "token.hash",
+                    format!("{shown:?} has the same hash as another token; remove one of them"),
+                );
+            }
+            tokens.known.push(Token { name: name.clone(), hash, permissions: permissions.clone() });
         }
-        tokens.known.push(Token { name, hash, permissions });
     }
     Ok(tokens)
 }

@@ -33,7 +33,7 @@ use crate::machine::{Controlled, Raw};
 use crate::maintenance::recovery::duplicate_id;
 use crate::network::security::caller::client_address;
 use crate::server::Server;
-use crate::server::http::{Admission, Source, Watch};
+use crate::server::http::{Admission, Source, Watch, index_at_leader};
 use crate::server::reload::log_refusal;
 
 /// One running server. Cheap to clone. Dropping it does not stop the server: call [`Node::stop`] or [`Node::leave`].
@@ -244,6 +244,14 @@ impl<S> Node<S> {
     /// This server leads, or no leader responded. A retry is safe.
     pub async fn read_at_leader(&self, call: &Call) -> Result<Reply, ApiError> {
         Box::pin(self.server.cluster.leader.route(&without_wait(call), None)).await
+    }
+
+    /// Like [`Node::read_at_leader`], but returns only the index that the endpoint at `route` gives. `None` if the leader
+    /// does not tell.
+    #[doc(hidden)]
+    pub async fn index_at_leader(&self, route: &str, call: &Call) -> Option<u64> {
+        let (leader, capacity) = (&self.server.cluster.leader, &self.server.monitor.security.capacity);
+        Box::pin(index_at_leader(leader, capacity, route, call)).await
     }
 }
 

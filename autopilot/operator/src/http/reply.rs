@@ -141,6 +141,7 @@ impl Reply {
 
     /// Adds a header.
     pub fn with_header(mut self, name: &'static str, value: impl Display) -> Self {
+        self.headers.retain(|(key, _)| !key.eq_ignore_ascii_case(name));
         self.headers.push((name, value.to_string()));
         self
     }

@@ -103,28 +103,75 @@ fn revoked_token_ends_its_blocking_queries() {
     });
 }
 
-#[test]
-fn lock_follows_a_rotated_token_file() {
-    let credentials = Credentials::new(&["n1"]);
-    let before = read_to_string(credentials.path("agent.toml")).expect("settings");
+fn reload_all(credentials: &Credentials, agents: &[Agent]) {
+    for agent in agents {
+        assert_eq!(reload(credentials, agent), Ok(()));
+    }
+}
+
+/// Runs `rotate` while `lock` holds a lock through a follower, with the token `app`.
+fn lock_survives(rotate: impl FnOnce(&Credentials, &[Agent])) {
+    let credentials = Credentials::new(&["n1", "n2", "n3"]);
     credentials.add_token(&["app", "--write", "job"]);
-    let cluster = credentials.start_cluster(1);
-    let agent = &cluster.agents[0];
+    let cluster = credentials.start_cluster(3);
+    let agent = &cluster.agents[cluster.follower()];
     let script = "touch held; while [ -e held ]; do sleep 0.05; done";
     let mut lock = command(&credentials, agent, "app");
     let mut lock = Process::start(lock.args(["lock", "job", script]).current_dir(credentials.path("")));
     wait_for("the lock", || read_to_string(credentials.path("held")).map_err(|error| error.to_string()));
 
-    write(credentials.path("agent.toml"), before).expect("failed to write the file");
-    remove_file(credentials.path("app.token")).expect("failed to remove the file");
-    credentials.add_token(&["app", "--write", "job"]);
-    assert_eq!(reload(&credentials, agent), Ok(()));
+    rotate(&credentials, &cluster.agents);
     remove_file(credentials.path("held")).expect("failed to remove the file");
 
     assert!(lock.wait_for_exit().success());
     // The session is renewed and destroyed by the same client.
-    let sessions = agent.request("GET", "/v1/session/list", b"").expect("a response").json();
-    assert_eq!(sessions, serde_json::json!([]));
+    let sessions = wait_for("the sessions", || agent.request("GET", "/v1/session/list", b"")?.ok());
+    assert_eq!(sessions.trim(), "[]");
+}
+
+#[test]
+fn lock_follows_a_rotated_token_file() {
+    lock_survives(|credentials, agents| {
+        let settings = read_to_string(credentials.path("agent.toml")).expect("settings");
+        let (others, old) = settings.rsplit_once("[[token]]").expect("the entry");
+        let old_hash = old.lines().find(|line| line.starts_with("hash")).expect("a hash");
+        let new = credentials.cli(&["token", "new", "app", "--write", "job", "--dir", "new"]);
+        let both = format!("{others}{new}\nprevious_{old_hash}\n");
+        write(credentials.path("agent.toml"), both).expect("failed to write the file");
+        let clients = [credentials.token("app"), credentials.token("new/app")];
+        for (position, agent) in agents.iter().enumerate() {
+            assert_eq!(reload(credentials, agent), Ok(()));
+            // The old token works throughout, and the new one once every server knows it.
+            for token in &clients[..if position == 2 { 2 } else { 1 }] {
+                let access = Access { token: Some(token.clone()), ..credentials.access("app") };
+                for agent in agents {
+                    wait_for("a write", || {
+                        request_with(&access, "PUT", &agent.url("/v1/kv/job/x"), b"")?.ok()
+                    });
+                }
+            }
+        }
+        copy(credentials.path("new/app.token"), credentials.path("app.token"))
+            .expect("failed to copy the file");
+        write(credentials.path("agent.toml"), format!("{others}{new}")).expect("failed to write the file");
+        reload_all(credentials, agents);
+    });
+}
+
+#[test]
+fn lock_follows_a_rotated_ca() {
+    lock_survives(|credentials, agents| {
+        let new = Credentials::new(&["n1", "n2", "n3"]);
+        let [old_ca, new_ca] = [credentials, &new].map(|it| read_to_string(it.path("ca.pem")).expect("a CA"));
+        write(credentials.path("ca.pem"), old_ca + &new_ca).expect("failed to write the file");
+        reload_all(credentials, agents);
+        for file in ["n1", "n2", "n3"].iter().flat_map(|id| [format!("{id}.pem"), format!("{id}-key.pem")]) {
+            copy(new.path(&file), credentials.path(&file)).expect("failed to copy the file");
+        }
+        reload_all(credentials, agents);
+        write(credentials.path("ca.pem"), new_ca).expect("failed to write the file");
+        reload_all(credentials, agents);
+    });
 }
 
 #[test]

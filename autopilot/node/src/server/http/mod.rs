@@ -14,4 +14,4 @@ pub(crate) use admission::Admission;
 pub(crate) use gateway::NodeGateway;
 pub(crate) use server::{Stop, serve};
 pub use standalone::ApiServer;
-pub(crate) use watches::{Source, Watch};
+pub(crate) use watches::{Source, Watch, index_at_leader};

@@ -1,6 +1,7 @@
-//! Asks the leader for the indexes of many watches at once.
+//! Asks the leader for the indexes of responses, without their bodies.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
@@ -9,10 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use super::group::Group;
 use crate::cluster::peer_client::{LeaderClient, internal_call};
+use crate::network::security::caller::client_address;
+use crate::network::security::capacity::{Capacity, Forward};
 
 const PATH: &str = "/v1/agent/watches";
 /// A request ends with the watch that takes it past this size.
 const REQUEST_BYTES: usize = 256 << 10;
+/// How long a read waits for the leader's index, before it keeps its own.
+const INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Indexes {
@@ -41,6 +46,22 @@ async fn respond(state: Arc<(Raft, Vec<Endpoint>)>, call: Arc<Call>) -> Result<R
     };
     let indexes = watches.iter().map(index_of).collect();
     Ok(Reply::json(&call, &Indexes { indexes, restored_index: raft.current_metrics().restored_index.0 }))
+}
+
+/// Returns the index that another server, which leads, would give to this read.
+pub(crate) async fn index_at_leader(
+    leader: &LeaderClient,
+    capacity: &Capacity,
+    route: &str,
+    call: &Call,
+) -> Option<u64> {
+    let ask = async {
+        let _permit = capacity.admit_forward(client_address(call), Forward::Read).await.ok()?;
+        let watches = [(route, format!("{}?{}", call.path, call.query))];
+        let body = leader.post(PATH, serde_json::to_vec(&watches).expect("strings").into()).await.ok()?;
+        serde_json::from_slice::<Indexes>(&body).ok()?.indexes.pop()?
+    };
+    tokio::time::timeout(INDEX_TIMEOUT, ask).await.ok()?
 }
 
 /// Wakes the groups that may have changed, and returns the index of the leader's last restore.

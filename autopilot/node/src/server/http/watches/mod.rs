@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::group::INDEX;
 pub(crate) use self::group::{Groups, Source, Watch};
+pub(crate) use self::indexes::index_at_leader;
 use crate::cluster::peer_client::{LEADER_WAIT, without_wait};
 use crate::cluster::read::{check_sound, staleness};
 use crate::cluster::replica::Replica;
