@@ -1,137 +1,115 @@
-//! Automatic membership management for Raft clusters. Servers join as non-voters, are promoted once they are
-//! stable, and are removed when they are dead. No change puts quorum at risk, and every decision has a reason.
+//! A Raft cluster that heals itself. Servers join as non-voters, are promoted once they are stable, and are replaced when they
+//! fail. No change puts the quorum at risk, and every decision has a reason.
 //!
-//! | to | use |
-//! |---|---|
-//! | run a whole server, with requests that work on any server | [`ManagedRaft`] |
-//! | start on leadership gain | [`supervise`], [`Supervisor`], [`Autopilot`], [`RaftApplication`], [`ledger::LedgerStateMachine`] |
-//! | plug in a promoter | [`Promoter`], [`PromoterInput`], [`Changes`] |
-//! | query health | [`State`], [`ServerState`] |
-//! | remove dead servers | [`Autopilot::remove_dead_servers`], [`PruneReport`] |
+//! # A whole server
 //!
-//! Start with [`ManagedRaft`]. `examples/follow_leadership.rs` is a complete server on it, with a disk, TCP and TLS, and
-//! `docs/guides/library.md` in the repository is the guide. The examples below show the full API beneath it, and take a
-//! running `raft::Raft`.
+//! Run this three times, with the arguments `n1 127.0.0.1:7001` and so on. Then kill any of them, and start `n4 127.0.0.1:7004`,
+//! which takes its place. `docs/guides/library.md` in the repository is the guide, and adds TLS.
 //!
-//! [`RaftApplication`] needs no gossip or registry. If you have one, implement [`ApplicationIntegration`] in its place,
-//! and report each server as a [`KnownServer`]. Include `store_ledger` and `load_ledger`, so that operator overrides
-//! survive a failover.
+//! ```no_run
+//! # #[cfg(not(feature = "raft"))] fn main() {}
+//! # #[cfg(feature = "raft")] fn main() {}
+//! # #[cfg(feature = "raft")] mod example {
+//! use autopilot::{ManagedRaft, StablePromoter};
+//! use raft::storage::{DataDirectory, LogOptions};
+//! use raft::transport::{TcpOptions, TcpTransport};
 //!
-//! # Start autopilot when this server leads
+//! const FOUNDERS: [(&str, &str); 3] = [("n1", "127.0.0.1:7001"), ("n2", "127.0.0.1:7002"), ("n3", "127.0.0.1:7003")];
 //!
-//! Call [`supervise`] once on every server. It starts autopilot when the server gains leadership, and stops it when the
-//! server loses leadership.
-//!
-//! ```
-//! # #[cfg(feature = "raft")] {
-//! use std::time::Duration;
-//! use autopilot::{Autopilot, RaftApplication, Supervisor, supervise};
-//!
-//! fn start(raft: &raft::Raft) -> Supervisor {
-//!     // A member counts as failed after 30 s without a response.
-//!     let application = RaftApplication::new(raft, Duration::from_secs(30));
-//!     supervise(raft.leadership(), Autopilot::builder(raft.clone(), application))
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let [_, id, address] = &Vec::from_iter(std::env::args())[..] else { return Err("give an id and an address".into()) };
+//!     let mut directory = DataDirectory::open(format!("data/{id}"))?;
+//!     let parts = raft::Raft::builder(id.as_str(), Counter(0))
+//!         .log_store(directory.log(LogOptions::default())?)
+//!         .snapshots(directory.snapshots(2)?)
+//!         .transport(TcpTransport::bind(address, TcpOptions::default()).await?);
+//!     let server = ManagedRaft::start(parts, StablePromoter).await?;
+//!     server.form_or_join(FOUNDERS, &[]).await?; // the founders create the cluster once; other servers join it
+//!     loop {
+//!         println!("{:?}", server.propose("count").await.map(|applied| applied.response));
+//!         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+//!     }
 //! }
-//! # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/front_page.rs")); }
-//! # fixture::run(async |leader, follower| {
-//! #     let (leading, following) = (start(leader), start(follower));
-//! #     assert_eq!(fixture::running(&leading).await.voters_count().await.unwrap(), 3);
-//! #     assert!(following.current().is_none());
-//! # });
+//!
+//! struct Counter(u64);
+//!
+//! impl raft::StateMachine for Counter {
+//!     fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<raft::Bytes> {
+//!         commands.iter().map(|_| { self.0 += 1; self.0.to_string().into() }).collect()
+//!     }
+//!     fn snapshot(&self) -> raft::SnapshotWriter {
+//!         let count = self.0;
+//!         Box::new(move |out| write!(out, "{count}"))
+//!     }
+//!     fn restore(&mut self, state: &mut dyn std::io::Read) -> std::io::Result<()> {
+//!         self.0 = std::io::read_to_string(state)?.parse().map_err(std::io::Error::other)?;
+//!         Ok(())
+//!     }
+//! }
 //! # }
 //! ```
 //!
-//! On the leader, [`Supervisor::current`] returns the [`Autopilot`] handle, and [`Autopilot::add_server`] adds a server.
-//! On any server, [`Supervisor::leader`] says where such a request must go. To keep operator overrides and tombstones
-//! across a failover, add [`RaftApplication::ledger`].
+//! # Start autopilot on leadership gain
 //!
-//! Without a [`ManagedRaft`], you forward requests to the leader yourself. `Raft::propose_to_leader` and
-//! `Raft::call_leader` do that over Raft's transport.
-//!
-//! Consul's pattern, with one run on every server, works too: start it with [`Builder::reconciliation`] off. Call
-//! [`Autopilot::enable_reconciliation`] when the server gains leadership, and [`Autopilot::disable_reconciliation`]
-//! when it loses leadership.
+//! [`ManagedRaft`] starts autopilot when its server gains leadership, and stops it when the server loses it. Its methods work on
+//! every server, because they reach the leader over Raft's own transport. [`ManagedRaft::builder`] takes the settings.
 //!
 //! # Plug in a custom promoter
 //!
-//! A [`Promoter`] proposes which servers vote, and autopilot makes the changes that are safe. The default is
-//! [`StablePromoter`].
+//! A [`Promoter`] names the voters, and autopilot finds a safe way there. The default is [`StablePromoter`], and
+//! `promoter-plugins` has more. To adjust one, use [`PromoterExt`].
 //!
 //! ```
 //! # #[cfg(feature = "raft")] {
-//! use std::time::Duration;
-//! use autopilot::{Autopilot, RaftApplication, Supervisor, supervise};
-//! use autopilot::{Changes, Promoter, PromoterInput};
-//!
 //! struct ThreeVoters;
 //!
-//! impl Promoter for ThreeVoters {
-//!     fn name(&self) -> &str {
-//!         "three-voters"
-//!     }
-//!
-//!     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-//!         let voters = input.reliable_voters().chain(input.candidates()).take(3);
-//!         input.changes_to(voters, "three servers vote")
+//! impl autopilot::Promoter for ThreeVoters {
+//!     fn name(&self) -> &str { "three-voters" }
+//!     fn changes(&self, input: &autopilot::PromoterInput<'_>) -> autopilot::Changes {
+//!         input.changes_to(input.reliable_voters().chain(input.candidates()).take(3), "three servers vote")
 //!     }
 //! }
 //!
-//! fn start(raft: &raft::Raft) -> Supervisor {
-//!     let application = RaftApplication::new(raft, Duration::from_secs(30));
-//!     let builder = Autopilot::builder(raft.clone(), application).promoter(ThreeVoters);
-//!     supervise(raft.leadership(), builder)
+//! async fn start(parts: raft::RaftBuilder) -> Result<autopilot::ManagedRaft, raft::StartError> {
+//!     autopilot::ManagedRaft::start(parts, ThreeVoters).await
 //! }
 //! # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/front_page.rs")); }
 //! # autopilot::testing::Conformance::new().check(&ThreeVoters);
-//! # fixture::run(async |leader, _| drop(fixture::running(&start(leader)).await));
+//! # fixture::after_failure(start, async |server| assert_eq!(server.health().await.unwrap().state.voters.len(), 3));
 //! # }
 //! ```
-//!
-//! To adjust an existing promoter instead, use [`PromoterExt`]. To test one without a cluster, see [`testing`].
 //!
 //! # Query server health
 //!
-//! [`Autopilot::state`] returns the result of the last round without waiting.
-//!
 //! ```
 //! # #[cfg(feature = "raft")] {
-//! fn print_health(supervisor: &autopilot::Supervisor) {
-//!     let Some(autopilot) = supervisor.current() else {
-//!         return println!("this server is not the leader");
-//!     };
-//!     let state = autopilot.state();
-//!     println!("healthy: {}, failure tolerance: {}", state.healthy, state.failure_tolerance);
-//!     for server in state.servers.values() {
-//!         for reason in &server.health.reasons {
-//!             println!("{}: {reason}", server.id);
+//! async fn report(server: &autopilot::ManagedRaft) -> Result<(), autopilot::error::ManagedError> {
+//!     let state = server.health().await?.state;
+//!     println!("healthy: {}, may lose {} servers", state.healthy, state.failure_tolerance);
+//!     for member in state.servers.values() {
+//!         for reason in &member.health.reasons {
+//!             println!("{} is unhealthy: {reason}", member.id);
 //!         }
 //!     }
 //! #   assert_eq!((state.healthy, state.failure_tolerance), (false, 0));
+//!     Ok(())
 //! }
 //! # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/front_page.rs")); }
-//! # fixture::run(async |leader, follower| print_health(&fixture::after_failure(leader, follower).await));
+//! # fixture::after_failure(fixture::start, async |server| report(server).await.unwrap());
 //! # }
 //! ```
 //!
-//! [`Autopilot::explain`] says why a server has not been promoted or removed. On a follower without the leader's
-//! statistics, and while `known_servers` keeps failing, [`State::is_health_known`] and [`State::healthy`] are false.
-//! `examples/query_health.rs` is a complete program.
+//! # Trigger dead-server removal
 //!
-//! # Remove dead servers now
-//!
-//! Autopilot removes dead servers by itself if [`Config::cleanup_dead_servers`] is set. [`Autopilot::remove_dead_servers`]
+//! Autopilot removes dead servers by itself if [`Config::cleanup_dead_servers`] is set. [`ManagedRaft::remove_dead_servers`]
 //! waits neither for the grace period nor for a replacement, but keeps the quorum and [`Config::min_quorum`]. It
 //! would remove a dead voter of three, and the finding `few-voters` would then report the remaining two.
 //!
 //! ```
 //! # #[cfg(feature = "raft")] {
-//! use autopilot::{Autopilot, error::PruneError};
-//!
-//! async fn remove_dead(autopilot: &Autopilot) -> Result<(), PruneError> {
-//!     let report = autopilot.remove_dead_servers().await?;
-//!     for removed in &report.removed {
-//!         println!("removed {}", removed.id);
-//!     }
+//! async fn clean_up(server: &autopilot::ManagedRaft) -> Result<(), autopilot::error::ManagedError> {
+//!     let report = server.remove_dead_servers().await?;
 //!     for kept in &report.kept {
 //!         println!("kept {}: {}", kept.id, kept.reason);
 //!     }
@@ -139,11 +117,20 @@
 //!     Ok(())
 //! }
 //! # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/front_page.rs")); }
-//! # fixture::run(async |leader, follower| {
-//! #     remove_dead(&fixture::after_failure(leader, follower).await.current().unwrap()).await.unwrap();
-//! # });
+//! # fixture::after_failure(fixture::start, async |server| clean_up(server).await.unwrap());
 //! # }
 //! ```
+//!
+//! # Choose a layer
+//!
+//! | you have | use | you supply |
+//! |---|---|---|
+//! | a state machine | [`ManagedRaft`] | a directory and a transport |
+//! | a state machine, and want gossip, backups, an HTTP API and a command line too | the crate `autopilot-node` | typed commands |
+//! | a running engine: `raft::Raft`, openraft or another [`Cluster`] | [`supervise`], which runs autopilot whenever the server leads | [`RaftApplication`] or your own [`ApplicationIntegration`], and forwarding to the leader |
+//! | your own handling of leadership | [`Autopilot::builder`], for one run | its start and stop too |
+//!
+//! On the leader, every layer has the [`Autopilot`] handle, with operator overrides, plans, events and [`Autopilot::explain`].
 //!
 //! # Features
 //!
@@ -172,6 +159,8 @@
 //!   [`testing::cluster_conformance`] and [`testing::fault_conformance`].
 //! * **Another driver**, for a different runtime or a simulator, builds on [`core`]. That module computes each round as
 //!   a pure function from its inputs to a [`State`] and a [`plan::Plan`].
+//!
+//! [`testing`] checks a promoter without a cluster.
 //!
 //! Read the source in this order: model, promoter, core, ports, driver.
 #![cfg_attr(

@@ -7,7 +7,7 @@
 #   list-machines            prints the name and URL of each machine that is not terminated, one per line, as in
 #                            "server-1 http://10.0.0.1:8500"
 #   start-machine NAME TAGS  starts a machine whose server has these tags, such as {"zone":"eu-a"} for --zone eu-a
-#   terminate-machine NAME   terminates a machine
+#   terminate-machine NAME   terminates a machine, which must have stopped within 15 minutes, hooks included
 #
 # On a secured cluster, add "--cacert ca.pem" and the header X-Consul-Token to both calls of curl. The script states the
 # size when it starts, so its token needs the permission "operate".

@@ -1,4 +1,15 @@
-//! Promotion policies for autopilot.
+//! Promotion policies for autopilot. This server keeps one voter in each zone, and the zone's other servers as standbys:
+//!
+//! ```
+//! use autopilot::ManagedRaft;
+//! use promoter_plugins::{Policies, Zones};
+//!
+//! async fn start(parts: raft::RaftBuilder, zone: &str) -> Result<ManagedRaft, Box<dyn std::error::Error>> {
+//!     let server = ManagedRaft::start(parts, Policies::from(Zones::by("zone"))).await?;
+//!     server.join(["10.0.0.1:8300"], &[("zone", zone)]).await?;
+//!     Ok(server)
+//! }
+//! ```
 //!
 //! * [`ReadReplicas`]: servers that declare themselves read replicas never vote.
 //! * [`Upgrade`]: blue/green and rolling upgrades.
@@ -7,7 +18,9 @@
 //! * [`Spread`]: no region, zone, rack or host holds a majority of the voters.
 //! * [`LeaderPreference`]: which servers should or should not lead.
 //!
-//! [`Policies`] combines any of them into one promoter. Pass it to autopilot's `Builder::promoter`.
+//! [`Policies`] combines any of them into one promoter.
+//!
+//! # Try a policy without servers
 //!
 //! ```
 //! use autopilot::testing::Situation;

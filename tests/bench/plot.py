@@ -43,6 +43,8 @@ class Panel:
 FAILOVER = Panel("Failover on slow disks", "agent", "etcd", "seconds from the leader's crash to a write", "sync")
 THROUGHPUT = [
     Panel("Three processes over TCP", "default", "hashicorp/raft", "commits/s, log on disk", only={"log": "on disk"}),
+    Panel("Three processes over TCP", "default", "hashicorp/raft", "commits/s, log in memory", only={"log": "in memory"}),
+    Panel("Three servers in one process", "default", "openraft", "commits/s, one worker", only={"workers": "1"}),
     Panel("Three servers in one process", "default", "openraft", "commits/s, two workers", only={"workers": "2"}),
     Panel("The agent against etcd", "requests/s", "etcd", "PUT requests/s", only={"request": "PUT"}),
     Panel("SQLite against hiqlite", "inserts/s", "hiqlite", "inserts/s"),

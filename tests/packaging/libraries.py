@@ -5,13 +5,14 @@ import os
 import shutil
 import subprocess
 import sys
-import tempfile
 import tomllib
 from pathlib import Path
 from typing import Any
 
 PROJECT = Path(__file__).resolve().parents[2]
-FOLDERS = ["raft/types", "raft", "autopilot", "promoter-plugins"]
+LIBRARIES = ["raft/types", "raft", "autopilot", "promoter-plugins"]
+ADAPTER = "autopilot/adapters/openraft"
+FOLDERS = [*LIBRARIES, ADAPTER]
 LICENCES = ["LICENSE-APACHE", "LICENSE-MIT"]
 Table = dict[str, Any]
 
@@ -66,22 +67,33 @@ def write_manifest(folder: Path, manifest: Table) -> None:
     (folder / "Cargo.toml").write_text("\n".join(lines) + "\n", encoding="utf-8")
 
 
-def copy_libraries(copy: Path) -> None:
+def remove_feature(manifest: Table, feature: str) -> None:
+    """Also removes the optional dependencies that it enables."""
+    for item in manifest["features"].pop(feature):
+        if item.startswith("dep:"):
+            del manifest["dependencies"][item.removeprefix("dep:")]
+
+
+def copy_libraries(copy: Path, folders: list[str]) -> None:
     """Leaves out tests, examples and benchmarks, and their dependencies: some need files from other folders."""
     workspace = read_manifest(PROJECT)["workspace"]
-    workspace["members"] = FOLDERS
+    workspace["members"] = folders
     del workspace["default-members"]
     write_manifest(copy, {"workspace": workspace})
-    for folder in FOLDERS:
+    for folder in folders:
         shutil.copytree(PROJECT / folder / "src", copy / folder / "src")
         manifest = read_manifest(PROJECT / folder)
         for section in ["dev-dependencies", "test", "example", "bench"]:
             manifest.pop(section, None)
+        # The copy may be inside the checkout, whose ignore rules would hide it from Cargo.
+        manifest["package"]["include"] = ["/src", "/README.md", "/LICENSE-*"]
+        if folder == ADAPTER:
+            remove_feature(manifest, "__stores")
         manifest["lib"] = {"name": manifest["package"]["name"].replace("-", "_"), "test": False, "doctest": False}
         write_manifest(copy / folder, manifest)
 
 
-def prepare_packages(copy: Path, prefix: str) -> None:
+def prepare_packages(copy: Path, prefix: str, repository: str | None) -> None:
     root = read_manifest(copy)
     shared = root["workspace"]["package"]
     shared["publish"] = True
@@ -89,9 +101,14 @@ def prepare_packages(copy: Path, prefix: str) -> None:
     for folder, name in zip(FOLDERS, names):
         package = f"{prefix}-{name}"
         # The key stays, because features refer to it.
-        root["workspace"]["dependencies"][name] |= {"package": package, "version": shared["version"]}
+        if name in root["workspace"]["dependencies"]:
+            root["workspace"]["dependencies"][name] |= {"package": package, "version": shared["version"]}
         manifest = read_manifest(copy / folder)
         manifest["package"]["name"] = package
+        # Hosted documentation would otherwise lack TLS and the versions of openraft.
+        manifest["package"]["metadata"] = {"docs": {"rs": {"all-features": True}}}
+        if repository:
+            manifest["package"]["repository"] = repository
         write_manifest(copy / folder, manifest)
         readme = README.format(
             package=package,
@@ -107,13 +124,13 @@ def prepare_packages(copy: Path, prefix: str) -> None:
     write_manifest(copy, root)
 
 
-def build_packages(prefix: str, output: Path) -> list[Path]:
-    """Returns the `.crate` files. Cargo has compiled each of them, against the other packages."""
-    with tempfile.TemporaryDirectory() as scratch:
-        copy = Path(scratch)
-        copy_libraries(copy)
-        prepare_packages(copy, prefix)
-        shutil.copy(PROJECT / "Cargo.lock", copy)
-        run(copy, "cargo", "package", "--workspace", "--all-features")
-        output.mkdir(parents=True, exist_ok=True)
-        return [Path(shutil.copy(crate, output)) for crate in sorted(copy.glob("target/package/*.crate"))]
+def build_packages(prefix: str, output: Path, repository: str | None = None) -> list[Path]:
+    """Leaves their workspace in `output`, and returns the `.crate` files. Cargo has compiled each, against the others."""
+    copy = output / "workspace"
+    shutil.rmtree(copy, ignore_errors=True)
+    copy.mkdir(parents=True)
+    copy_libraries(copy, FOLDERS)
+    prepare_packages(copy, prefix, repository)
+    shutil.copy(PROJECT / "Cargo.lock", copy)
+    run(copy, "cargo", "package", "--workspace", "--all-features")
+    return [Path(shutil.copy(crate, output)) for crate in sorted(copy.glob("target/package/*.crate"))]

@@ -31,6 +31,7 @@ fn update(change: impl FnOnce(&mut Vec<String>)) {
     let mut open = OPEN.lock();
     change(&mut open);
     let directory = open.first().map_or("", String::as_str);
+    // SQLite documents this as unsafe while other connections run, but its source takes a mutex.
     let set = |db: Connection| db.pragma_update(None, "temp_store_directory", directory);
     if let Err(error) = Connection::open_in_memory().and_then(set) {
         tracing::warn!(%error, directory, "cannot keep SQLite's temporary files here");

@@ -132,6 +132,32 @@ const RESTART_MAX: Duration = Duration::from_secs(60);
 /// second, with exponential backoff up to one minute within a term. A run stopped through its own handle stays
 /// stopped until the next term. Every run logs in the `tracing` span that is current now.
 ///
+/// ```
+/// # #[cfg(feature = "raft")] {
+/// use std::time::Duration;
+/// use autopilot::{Autopilot, RaftApplication, Supervisor, supervise};
+///
+/// fn start(raft: &raft::Raft) -> Supervisor {
+///     // A member counts as failed after 5 s without a response.
+///     let application = RaftApplication::new(raft, Duration::from_secs(5));
+///     supervise(raft.leadership(), Autopilot::builder(raft.clone(), application))
+/// }
+/// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/front_page.rs")); }
+/// # fixture::run(async |leader, follower| {
+/// #     let (leading, following) = (start(leader), start(follower));
+/// #     assert_eq!(fixture::running(&leading).await.voters_count().await.unwrap(), 3);
+/// #     assert!(following.current().is_none());
+/// # });
+/// # }
+/// ```
+///
+/// Call it once on every server. On the leader, [`Supervisor::current`] returns the [`Autopilot`] handle. On any server,
+/// [`Supervisor::leader`] says where a request must go, and `Raft::call_leader` can take it there. To keep operator overrides
+/// and tombstones across a failover, add `RaftApplication::ledger`, or implement `store_ledger` and `load_ledger`.
+///
+/// Consul's pattern, with one run on every server, works too: start it with [`Builder::reconciliation`] off, and call
+/// [`Autopilot::enable_reconciliation`] and [`Autopilot::disable_reconciliation`] as leadership changes.
+///
 /// # Panics
 /// Outside a tokio runtime with time enabled.
 pub fn supervise(source: impl LeadershipSource, mut builder: Builder) -> Supervisor {

@@ -3,13 +3,12 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use autopilot::testing::runtime_clock;
-use autopilot::{Autopilot, RaftApplication, Supervisor, supervise};
+use autopilot::{Autopilot, ManagedRaft, Supervisor};
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
-use raft::{Configuration, Executor, Raft, Role, Server, SnapshotWriter, StateMachine};
+use raft::{Configuration, Executor, Raft, RaftBuilder, Role, Server, SnapshotWriter, StartError, StateMachine};
 use tokio::time::{sleep, timeout};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -30,6 +29,14 @@ impl StateMachine for Stateless {
     }
 }
 
+fn parts(network: &MemoryNetwork, id: &str, address: &str) -> RaftBuilder {
+    Raft::builder(id, Stateless)
+        .executor(Executor::tasks(|_| Duration::ZERO))
+        .log_store(MemoryLog::new())
+        .snapshots(MemorySnapshots::default())
+        .transport(network.transport(address))
+}
+
 /// Starts three voters, and calls `example` with the leader and a follower.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 pub async fn run(example: impl AsyncFnOnce(&Raft, &Raft)) {
@@ -37,12 +44,7 @@ pub async fn run(example: impl AsyncFnOnce(&Raft, &Raft)) {
     let members = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
     let mut servers = Vec::new();
     for member in &members {
-        let builder = Raft::builder(member.id.clone(), Stateless)
-            .executor(Executor::tasks(|_| Duration::ZERO))
-            .log_store(MemoryLog::new())
-            .snapshots(MemorySnapshots::default())
-            .transport(network.transport(member.address.clone()));
-        servers.push(builder.start().await.unwrap());
+        servers.push(parts(&network, member.id.as_str(), member.address.as_str()).start().await.unwrap());
     }
     servers[0].bootstrap(Configuration::new(members.to_vec())).await.unwrap();
     sleep(MINUTE).await;
@@ -55,13 +57,25 @@ pub async fn running(supervisor: &Supervisor) -> Autopilot {
     supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap()
 }
 
-/// Starts autopilot, stops `follower`, and waits until it counts as failed.
-pub async fn after_failure(leader: &Raft, follower: &Raft) -> Supervisor {
-    let application = RaftApplication::new(leader, MINUTE / 2);
-    let builder = Autopilot::builder(leader.clone(), application).clock(runtime_clock());
-    let supervisor = supervise(leader.leadership(), builder);
+pub async fn start(parts: RaftBuilder) -> Result<ManagedRaft, StartError> {
+    ManagedRaft::builder(parts).start().await
+}
+
+/// Forms a cluster of three, stops a server, and calls `example` with another once that one counts as failed.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+pub async fn after_failure(
+    start: impl AsyncFn(RaftBuilder) -> Result<ManagedRaft, StartError>,
+    example: impl AsyncFnOnce(&ManagedRaft),
+) {
+    let (network, mut servers) = (MemoryNetwork::new(), Vec::new());
+    let founders = ["n1", "n2", "n3"].map(|id| (id, id));
+    for (id, address) in founders {
+        servers.push(start(parts(&network, id, address)).await.unwrap());
+    }
+    let form = async |server: &ManagedRaft| server.form_or_join(founders, &[]).await.unwrap();
+    tokio::join!(form(&servers[0]), form(&servers[1]), form(&servers[2]));
     sleep(MINUTE).await;
-    follower.shutdown().await;
+    servers[2].raft().shutdown().await;
     sleep(MINUTE).await;
-    supervisor
+    timeout(MINUTE, example(&servers[0])).await.unwrap();
 }

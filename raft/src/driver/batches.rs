@@ -62,6 +62,7 @@ impl Actor {
     }
 }
 
+/// # Write in batches
 impl Raft {
     /// Proposes many commands in order, which costs much less than one call for each. Returns one result per
     /// command, as [`Raft::propose`] would.

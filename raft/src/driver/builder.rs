@@ -305,6 +305,7 @@ impl Drop for StopSignal {
     }
 }
 
+/// # Start a server
 impl Raft {
     /// Returns a builder for a server.
     pub fn builder(id: impl Into<ServerId>, state_machine: impl StateMachine) -> RaftBuilder {

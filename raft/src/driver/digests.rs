@@ -7,6 +7,7 @@ use super::digest_worker::DIGEST_REQUEST;
 use super::handle::Raft;
 use crate::error::{DigestError, ProposeError};
 
+/// # Compare replicas
 impl Raft {
     /// Appends an entry at which every server computes the [digest](crate::digest) of its state. Only on the leader.
     /// Servers of other versions and implementations treat it as an ordinary barrier entry.

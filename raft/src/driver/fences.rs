@@ -17,6 +17,7 @@ use crate::fence::{Contact, Side};
 /// How often a failed write of the record is retried, and a fenced server checks its files.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// # Choose between two sides
 impl Raft {
     /// Fences this server, because a recovered cluster has replaced its own. See [`RaftCore::supersede`].
     pub async fn supersede(&self, successor: ClusterId) {

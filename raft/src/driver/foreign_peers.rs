@@ -135,7 +135,7 @@ impl Actor {
         };
         let expected_peer = ExpectedPeer::in_cluster(members.raw_cluster_id());
         let sequence = Sequence(PROBE_SEQUENCES | self.allocate_id());
-        // A pre-vote for term 0 changes nothing, and every implementation supports it.
+        // A pre-vote for term 0 changes nothing, and hashicorp/raft supports it since 1.7.0.
         let pre_vote = Request::PreVote { term: Term(0), last: raft_types::EntryId::default() };
         probe.probed.push(id.clone());
         probe.to = id.clone();

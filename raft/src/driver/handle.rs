@@ -101,40 +101,8 @@ impl Drop for Inner {
     }
 }
 
+/// # Read
 impl Raft {
-    /// This server's id.
-    #[must_use]
-    pub fn id(&self) -> &ServerId {
-        &self.inner.me.id
-    }
-
-    /// The address at which other servers reach this one.
-    #[must_use]
-    pub fn address(&self) -> &ServerAddress {
-        &self.inner.me.address
-    }
-
-    /// Writes the first configuration of a new cluster. Call it on one server; the other members receive it.
-    ///
-    /// Calling it on several servers with the same members also creates one cluster. Different members may
-    /// create several clusters, whose servers reject each other and report [`Observation::OtherCluster`]. A
-    /// server's data must be cleared before it can join another cluster.
-    ///
-    /// # Errors
-    /// See [`BootstrapError`]. Dropping the future does not undo the call.
-    pub async fn bootstrap(&self, configuration: Configuration) -> Result<(), BootstrapError> {
-        self.request(|reply| Command::Bootstrap { configuration, reply })
-            .await
-            .unwrap_or(Err(BootstrapError::Stopped))
-    }
-
-    /// Whether this server has a term, a log or a snapshot: it was bootstrapped, or joined a cluster.
-    #[must_use]
-    pub fn has_state(&self) -> bool {
-        let metrics = self.inner.views.metrics.newest();
-        metrics.term.0 > 0 || metrics.last.index.0 > 0
-    }
-
     /// Waits until reads of the local state machine see every command that was acknowledged before the call
     /// (`ReadIndex`). Works on any server, voter or not: the leader confirms its leadership with a quorum;
     /// another server asks the leader to do so, then waits until it has applied the leader's commit index.
@@ -152,45 +120,6 @@ impl Raft {
         }
         let _outstanding = self.inner.outstanding.begin().ok_or(ReadError::Stopped)?;
         self.try_request(|reply| Command::Read { reply }, ReadError::Overloaded, ReadError::Stopped).await
-    }
-
-    /// Confirms with a quorum that this server is still the leader. Unlike [`Raft::linearizable_read`] it
-    /// does not wait for the state machine.
-    ///
-    /// # Errors
-    /// See [`ReadError`]. Cancel safe.
-    pub async fn verify_leader(&self) -> Result<(), ReadError> {
-        self.try_request(|reply| Command::Verify { reply }, ReadError::Overloaded, ReadError::Stopped).await
-    }
-
-    /// Returns the current values of the reloadable settings.
-    #[must_use]
-    pub fn reloadable_config(&self) -> ReloadableConfig {
-        self.inner.views.reloadable.borrow().clone()
-    }
-
-    /// Returns [`Config::apply_stall_limit`](crate::Config::apply_stall_limit) as it applies now.
-    #[must_use]
-    pub fn apply_stall_limit(&self) -> Option<Duration> {
-        Some(self.inner.apply_stall_limit?.max(self.reloadable_config().election_timeout))
-    }
-
-    /// Returns how the snapshot thresholds apply now.
-    #[must_use]
-    pub fn snapshot_schedule(&self) -> SnapshotSchedule {
-        let config = self.reloadable_config();
-        let implied = snapshot_schedule::implied(config.snapshot_threshold, config.snapshot_threshold_bytes);
-        self.inner.chosen_schedule.unwrap_or(implied)
-    }
-
-    /// Changes settings without a restart, until the process exits. The election timeout cannot be changed
-    /// while [`Config::lease_reads`](crate::Config::lease_reads) is on.
-    ///
-    /// # Errors
-    /// See [`ReloadError`]. Dropping the future does not undo the call.
-    pub async fn reload_config(&self, config: ReloadableConfig) -> Result<(), ReloadError> {
-        let reload = self.request(|reply| Command::Reload { config, reply });
-        Ok(reload.await.map_err(|_| ReloadError::Stopped)??)
     }
 
     /// Like [`Raft::linearizable_read`], but sends no message if this server holds a lease
@@ -212,61 +141,58 @@ impl Raft {
             .await
     }
 
-    /// Transfers leadership to a voter, by default the one with the longest log. Proposals wait during the
-    /// transfer and then fail with the name of the new leader, or proceed if this server remains the leader.
+    /// Confirms with a quorum that this server is still the leader. Unlike [`Raft::linearizable_read`] it
+    /// does not wait for the state machine.
     ///
     /// # Errors
-    /// See [`TransferError`]. Dropping the future does not undo the call.
-    pub async fn transfer_leadership(&self, to: Option<ServerId>) -> Result<(), TransferError> {
-        let transfer = self.request(|reply| Command::Transfer { to, reply });
-        transfer.await.unwrap_or(Err(TransferError::Stopped))
+    /// See [`ReadError`]. Cancel safe.
+    pub async fn verify_leader(&self) -> Result<(), ReadError> {
+        self.try_request(|reply| Command::Verify { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
+}
 
-    /// Takes a snapshot of everything applied so far, and compacts the log.
+/// # Create a cluster
+impl Raft {
+    /// Writes the first configuration of a new cluster. Call it on one server; the other members receive it.
+    ///
+    /// Calling it on several servers with the same members also creates one cluster. Different members may
+    /// create several clusters, whose servers reject each other and report [`Observation::OtherCluster`]. A
+    /// server's data must be cleared before it can join another cluster.
     ///
     /// # Errors
-    /// See [`SnapshotError`]. Dropping the future does not undo the call.
-    pub async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
-        if self.inner.views.reentry_guard.is_caller() {
-            return Err(SnapshotError::StateMachineBusy);
-        }
-        self.request(|reply| Command::Snapshot { reply }).await.unwrap_or(Err(SnapshotError::Stopped))
+    /// See [`BootstrapError`]. Dropping the future does not undo the call.
+    pub async fn bootstrap(&self, configuration: Configuration) -> Result<(), BootstrapError> {
+        self.request(|reply| Command::Bootstrap { configuration, reply })
+            .await
+            .unwrap_or(Err(BootstrapError::Stopped))
     }
 
-    /// Discards the log up to the newest snapshot, including the [trailing entries](crate::Config::trailing_logs). A
-    /// follower that needs one of them gets the snapshot, so it does not apply old commands with newer code.
-    ///
-    /// Does nothing on a server that has stopped.
-    pub async fn compact_log(&self) {
-        let _ = self.request(|reply| Command::Compact { reply }).await;
-    }
-
-    /// Opens a stored snapshot for reading from blocking code: one that [`Raft::snapshot`] returned, or the
-    /// newest, whose last entry is in the [`Metrics`]. It stays readable even if the store removes it. Cancel
-    /// safe.
-    ///
-    /// # Errors
-    /// The snapshot was removed or cannot be read, or the server has stopped. Nothing was changed.
-    pub async fn open_snapshot(&self, last: EntryId) -> Result<(SnapshotMeta, SnapshotState), StorageError> {
-        let failed = |error: Box<dyn std::error::Error + Send + Sync>| {
-            StorageError::io("open", "a snapshot", std::io::Error::other(error))
-        };
-        let snapshots =
-            self.inner.snapshots.upgrade().ok_or_else(|| failed("the server has stopped".into()))?;
-        let open = tokio::task::spawn_blocking(move || snapshots.open(last)).await;
-        open.unwrap_or_else(|error| Err(failed(error.into())))
-    }
-
-    /// Returns the executor, which has this server's clock and its recorder for metrics.
+    /// Whether this server has a term, a log or a snapshot: it was bootstrapped, or joined a cluster.
     #[must_use]
-    pub fn executor(&self) -> &Executor {
-        &self.inner.executor
+    pub fn has_state(&self) -> bool {
+        let metrics = self.inner.views.metrics.newest();
+        metrics.term.0 > 0 || metrics.last.index.0 > 0
+    }
+}
+
+/// # Follow this server
+impl Raft {
+    /// This server's id.
+    #[must_use]
+    pub fn id(&self) -> &ServerId {
+        &self.inner.me.id
     }
 
-    /// Returns the current time of this server's clock, which the times in its [`Metrics`] also use.
+    /// The address at which other servers reach this one.
     #[must_use]
-    pub fn now(&self) -> Time {
-        self.inner.executor.clock().now()
+    pub fn address(&self) -> &ServerAddress {
+        &self.inner.me.address
+    }
+
+    /// Returns a stream of leadership changes, starting with the current state.
+    #[must_use]
+    pub fn leadership(&self) -> LeadershipWatch {
+        LeadershipWatch::new(self.inner.views.leadership.clone())
     }
 
     /// Watches this server's state. Updates are at least 20 ms apart, except that changes of role, leader and
@@ -306,10 +232,29 @@ impl Raft {
         self.inner.views.observations.observe(Box::new(filter))
     }
 
-    /// Returns a stream of leadership changes, starting with the current state.
+    /// Returns the executor, which has this server's clock and its recorder for metrics.
     #[must_use]
-    pub fn leadership(&self) -> LeadershipWatch {
-        LeadershipWatch::new(self.inner.views.leadership.clone())
+    pub fn executor(&self) -> &Executor {
+        &self.inner.executor
+    }
+
+    /// Returns the current time of this server's clock, which the times in its [`Metrics`] also use.
+    #[must_use]
+    pub fn now(&self) -> Time {
+        self.inner.executor.clock().now()
+    }
+}
+
+/// # Transfer leadership and stop
+impl Raft {
+    /// Transfers leadership to a voter, by default the one with the longest log. Proposals wait during the
+    /// transfer and then fail with the name of the new leader, or proceed if this server remains the leader.
+    ///
+    /// # Errors
+    /// See [`TransferError`]. Dropping the future does not undo the call.
+    pub async fn transfer_leadership(&self, to: Option<ServerId>) -> Result<(), TransferError> {
+        let transfer = self.request(|reply| Command::Transfer { to, reply });
+        transfer.await.unwrap_or(Err(TransferError::Stopped))
     }
 
     /// Prepares a [shutdown](Raft::shutdown) that fails no request. From now on, [`Raft::propose_to_leader`],
@@ -329,7 +274,80 @@ impl Raft {
         let _ = stopped.wait_for(|stopped| *stopped).await;
         self.inner.views.metrics.wait_until_visible().await;
     }
+}
 
+/// # Change settings
+impl Raft {
+    /// Returns the current values of the reloadable settings.
+    #[must_use]
+    pub fn reloadable_config(&self) -> ReloadableConfig {
+        self.inner.views.reloadable.borrow().clone()
+    }
+
+    /// Changes settings without a restart, until the process exits. The election timeout cannot be changed
+    /// while [`Config::lease_reads`](crate::Config::lease_reads) is on.
+    ///
+    /// # Errors
+    /// See [`ReloadError`]. Dropping the future does not undo the call.
+    pub async fn reload_config(&self, config: ReloadableConfig) -> Result<(), ReloadError> {
+        let reload = self.request(|reply| Command::Reload { config, reply });
+        Ok(reload.await.map_err(|_| ReloadError::Stopped)??)
+    }
+
+    /// Returns [`Config::apply_stall_limit`](crate::Config::apply_stall_limit) as it applies now.
+    #[must_use]
+    pub fn apply_stall_limit(&self) -> Option<Duration> {
+        Some(self.inner.apply_stall_limit?.max(self.reloadable_config().election_timeout))
+    }
+
+    /// Returns how the snapshot thresholds apply now.
+    #[must_use]
+    pub fn snapshot_schedule(&self) -> SnapshotSchedule {
+        let config = self.reloadable_config();
+        let implied = snapshot_schedule::implied(config.snapshot_threshold, config.snapshot_threshold_bytes);
+        self.inner.chosen_schedule.unwrap_or(implied)
+    }
+}
+
+/// # Take snapshots
+impl Raft {
+    /// Takes a snapshot of everything applied so far, and compacts the log.
+    ///
+    /// # Errors
+    /// See [`SnapshotError`]. Dropping the future does not undo the call.
+    pub async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
+        if self.inner.views.reentry_guard.is_caller() {
+            return Err(SnapshotError::StateMachineBusy);
+        }
+        self.request(|reply| Command::Snapshot { reply }).await.unwrap_or(Err(SnapshotError::Stopped))
+    }
+
+    /// Discards the log up to the newest snapshot, including the [trailing entries](crate::Config::trailing_logs). A
+    /// follower that needs one of them gets the snapshot, so it does not apply old commands with newer code.
+    ///
+    /// Does nothing on a server that has stopped.
+    pub async fn compact_log(&self) {
+        let _ = self.request(|reply| Command::Compact { reply }).await;
+    }
+
+    /// Opens a stored snapshot for reading from blocking code: one that [`Raft::snapshot`] returned, or the
+    /// newest, whose last entry is in the [`Metrics`]. It stays readable even if the store removes it. Cancel
+    /// safe.
+    ///
+    /// # Errors
+    /// The snapshot was removed or cannot be read, or the server has stopped. Nothing was changed.
+    pub async fn open_snapshot(&self, last: EntryId) -> Result<(SnapshotMeta, SnapshotState), StorageError> {
+        let failed = |error: Box<dyn std::error::Error + Send + Sync>| {
+            StorageError::io("open", "a snapshot", std::io::Error::other(error))
+        };
+        let snapshots =
+            self.inner.snapshots.upgrade().ok_or_else(|| failed("the server has stopped".into()))?;
+        let open = tokio::task::spawn_blocking(move || snapshots.open(last)).await;
+        open.unwrap_or_else(|error| Err(failed(error.into())))
+    }
+}
+
+impl Raft {
     /// Queues a request, waiting for capacity.
     pub(super) async fn request<T>(
         &self,

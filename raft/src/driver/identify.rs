@@ -21,6 +21,7 @@ const CALLS_MAX: usize = 256;
 /// The longest pause between the calls of an address that rejects them.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
+/// # Identify another server
 impl Raft {
     /// Calls a server, such as a removed one, and returns whether it responds at this address with this id and with
     /// data of this cluster. The result is false for an empty server, another id, another cluster, and a server that

@@ -21,6 +21,7 @@ pub(super) fn cache_limit(config: &Config, bytes: usize) -> usize {
     bytes.min((config.snapshot_threshold_bytes / 2).saturating_mul(3))
 }
 
+/// # Read the log
 impl Raft {
     /// Changes [`RaftBuilder::log_cache_bytes`](crate::RaftBuilder::log_cache_bytes) on the running server.
     pub async fn set_log_cache_bytes(&self, bytes: usize) {

@@ -18,6 +18,7 @@ pub struct ConfigurationState {
     pub committed: bool,
 }
 
+/// # Change the members
 impl Raft {
     /// Returns the current configuration from the latest metrics, at most 20 ms old.
     #[must_use]

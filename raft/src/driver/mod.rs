@@ -13,33 +13,49 @@
 //! 5. The event loop in `actor`, and the `builder` that starts it.
 #![allow(clippy::disallowed_methods, reason = "the driver is where clock, tasks and threads belong")]
 
+// The documentation of `Raft` lists its methods in this order. The blank lines keep rustfmt from sorting it.
+mod proposals;
+
+mod batches;
+
+mod calls;
+
+mod handle;
+
+mod builder;
+
+mod members;
+
+mod identify;
+
+mod weak_handle;
+
+mod restores;
+
+mod log_reads;
+
+mod digests;
+
+mod repair;
+
+mod recover;
+
+mod fences;
+
 mod actor;
 mod apply;
 mod apply_schedule;
-mod batches;
-mod builder;
-mod calls;
 mod digest_worker;
-mod digests;
 mod disk;
 mod executor;
-mod fences;
 mod foreign_peers;
-mod handle;
-mod identify;
 mod log_age;
-mod log_reads;
-mod members;
 mod metrics;
 mod observe;
-mod proposals;
 mod queues;
 mod reads;
-mod recover;
 mod rejoin;
-mod repair;
 mod requests;
-mod restores;
 mod resume;
 mod shared_lease;
 mod snapshot_schedule;
@@ -49,7 +65,6 @@ mod state;
 mod stats;
 #[cfg(test)]
 mod tests;
-mod weak_handle;
 
 pub use self::metrics::{Leadership, LeadershipWatch, Metrics, PeerMetrics};
 pub use self::observe::observers::{Observation, Observer};

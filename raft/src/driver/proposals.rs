@@ -151,6 +151,7 @@ impl Actor {
     }
 }
 
+/// # Write
 impl Raft {
     /// Replicates a command and applies it. Resolves once the state machine **of this server** has applied
     /// it.

@@ -28,6 +28,7 @@ use crate::storage::{SnapshotStore, StorageError};
 /// Blocking work that changes the stores, and returns the state to continue from.
 type Work = Box<dyn FnOnce(&mut dyn StateMachine) -> Result<Persisted, StorageError> + Send>;
 
+/// # Recover from quorum loss
 impl Raft {
     /// Forces a configuration on this running server after a quorum was lost permanently, as
     /// [`recover_cluster`](crate::recovery::recover_cluster) does on a stopped one. The other members must then call

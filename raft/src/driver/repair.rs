@@ -45,6 +45,7 @@ impl Rebuild {
     }
 }
 
+/// # Repair this server
 impl Raft {
     pub(super) async fn repair(&self, action: Action) -> Result<(), RepairError> {
         let command = |reply| Command::Repair(Box::new(RepairCommand { action, reply }));

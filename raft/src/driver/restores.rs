@@ -25,6 +25,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The highest index accepted, so that the log can continue after it.
 const INDEX_MAX: LogIndex = LogIndex(1 << 62);
 
+/// # Restore a backup
 impl Raft {
     /// Replaces the state of the whole cluster with an external snapshot, such as a backup. Only on the
     /// leader.

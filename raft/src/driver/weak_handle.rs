@@ -13,6 +13,7 @@ pub struct WeakRaft {
     inner: Weak<Inner>,
 }
 
+/// # Hold a weak handle
 impl Raft {
     /// Returns a handle that does not keep the server running.
     #[must_use]

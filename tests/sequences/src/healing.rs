@@ -3,6 +3,23 @@
 //!
 //! It tries every set of voters. A set is due when the last obstacle between it and the current voters has expired. The
 //! obstacles follow from the documented settings and from what the sequence did, never from autopilot's own state.
+//!
+//! A set that tolerates more failures than the current one, or as many and also the loss of a zone, is due when its last
+//! obstacle has expired. The margin is 2.5 s: one update interval, and time for the steps. A slow network adds 16 round
+//! trips.
+//!
+//! | to | the cluster may wait for |
+//! |---|---|
+//! | take any step | a leader and its ledger, a request in progress, a pause, 15 s of a held voter's restart, 2 s after a server stops or a voter starts, and the 3.5 s of a probe if that stop interrupts a drain |
+//! | give a vote | 10 s of stabilization, a hold and a maintenance window. A restarted server needs 2 s more to be healthy, and skips the stabilization if its lost vote makes the number odd again. One that has stopped three times may need two minutes |
+//! | take a vote | 2 s of silence, a maintenance window and a suspension |
+//! | take a vote without a replacement | also the application's report of the death, the cool-down, the removal budget, a held voter's grace period, and a quorum without holds |
+//!
+//! Where Raft refuses a swap, a replacement also waits for the hold of another voter. A server whose cordon or drain is in
+//! doubt need not vote. An election restarts the silence, and the stabilization of a standby that the ledger may not have
+//! confirmed, as after a quorum loss. It extends a pause, hold or window by the age of the ledger. A set is never due if it
+//! exceeds the target, falls below the floor or `min_quorum`, or has a drained voter. Nor is one that promotes a cordoned
+//! server or one that was listed under a stated size, or that raises the quorum while it keeps a voter that is down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -30,9 +30,10 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::service::Service;
-use super::{KEY_ROUTE, SESSION_LIST_ROUTE};
 use crate::kv::{Subscription, Topic};
 
+pub(super) const KEY_ROUTE: &str = "/v1/kv/{*key}";
+pub(super) const SESSION_LIST_ROUTE: &str = "/v1/session/list";
 const INDEX: &str = "x-consul-index";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);

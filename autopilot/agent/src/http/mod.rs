@@ -24,9 +24,6 @@ use crate::kv::command::VALUE_BYTES_MAX;
 use crate::kv::{KvStore, Topic};
 pub use autopilot_operator::duration;
 
-const KEY_ROUTE: &str = "/v1/kv/{*key}";
-const SESSION_LIST_ROUTE: &str = "/v1/session/list";
-
 /// Returns the endpoints, and starts the background tasks.
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     let keys = Permission::Resources(kv::accessed_keys);
@@ -39,7 +36,7 @@ pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
         .route(Method::PUT, "/v1/session/destroy/{id}", Place::Leader, Permission::View, session::destroy)
         .route(Method::PUT, "/v1/txn", Place::Leader, Permission::Resources(txn::accessed_keys), txn::run)
         .body_limit(Some(txn::BODY_BYTES_MAX));
-    for path in ["/v1/kv", "/v1/kv/", KEY_ROUTE] {
+    for path in ["/v1/kv", "/v1/kv/", blocking::KEY_ROUTE] {
         routes = routes
             .route(Method::GET, path, Place::Watch, keys, kv::read)
             .watch_index(|service, call| service.store.try_index_of(&kv::topic(call).ok()?))
@@ -48,7 +45,7 @@ pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
             .body_limit(Some(VALUE_BYTES_MAX))
             .route(Method::DELETE, path, Place::Leader, keys, kv::delete);
     }
-    for path in ["/v1/session/info/{id}", SESSION_LIST_ROUTE, "/v1/session/node/{name}"] {
+    for path in ["/v1/session/info/{id}", blocking::SESSION_LIST_ROUTE, "/v1/session/node/{name}"] {
         routes = routes
             .route(Method::GET, path, Place::Watch, Permission::View, session::list)
             .watch_index(|service, _| service.store.try_index_of(&Topic::Sessions))

@@ -224,7 +224,29 @@ impl Server {
     async fn finish_serving(&self) {
         self.replica.is_stop_requested.store(true, Ordering::Relaxed);
         self.hand_over().await;
-        drain::run(&self.replica, &self.http_stop.requests).await;
+        tokio::select! {
+            () = drain::run(&self.replica, &self.http_stop.requests) => {}
+            () = self.decline_leadership() => {}
+        }
+    }
+
+    /// Passes leadership on if this server gains it with its port closed, because no write could be forwarded to it. Never
+    /// resolves.
+    async fn decline_leadership(&self) {
+        let mut changes = self.cluster.raft.status_changes();
+        // The hand-over has already tried to end this term.
+        let metrics = self.cluster.raft.current_metrics();
+        let mut term = (metrics.role == Role::Leader).then_some(metrics.term);
+        while let Ok(gained) = changes
+            .wait_for(|it| it.role == Role::Leader && it.ready && Some(it.term) != term)
+            .await
+            .map(|it| it.term)
+        {
+            term = Some(gained);
+            tracing::info!("passing leadership on, because this server is stopping");
+            self.transfer_leadership().await;
+        }
+        std::future::pending::<()>().await;
     }
 
     /// Gives up leadership, and the results that only this server knows.

@@ -58,6 +58,7 @@ impl Failure {
     }
 }
 
+/// # Write and call through any server
 impl Raft {
     /// Like [`Raft::propose`], on any server. A follower sends the command to the leader over Raft's transport.
     ///

@@ -24,6 +24,8 @@ use crate::transport::layer::{ByteStream, ReadHalf, WriteHalf};
 const WRITE_BYTES: usize = 256 << 10;
 /// For how long calls fail without another dial. Otherwise busy callers could use up the ports that Raft needs.
 const DIAL_PAUSE: Duration = Duration::from_millis(50);
+/// The same for a server that takes no calls. hashicorp/raft logs a warning for each attempt.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(1);
 /// For how long a connection to an unknown server is used. Its address may be a name that stands for several.
 const ANONYMOUS_LIFETIME: Duration = Duration::from_millis(250);
 /// How often a silent connection is checked.
@@ -34,7 +36,8 @@ pub(super) async fn run(context: Arc<Context>, to: Peer, mut queue: mpsc::Receiv
         match open(&context, &to).await {
             Ok(stream) => exchange(&context, &to, stream, &mut queue).await,
             Err(failure) => {
-                let until = Instant::now() + DIAL_PAUSE;
+                let is_unsupported = matches!(failure, CallFailure::Unsupported);
+                let until = Instant::now() + if is_unsupported { UNSUPPORTED_PAUSE } else { DIAL_PAUSE };
                 while let Ok(Some(call)) = timeout_at(until, queue.recv()).await {
                     call.fail_with(failure.clone());
                     if Instant::now() >= until {

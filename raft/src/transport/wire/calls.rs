@@ -1,6 +1,6 @@
 //! The connection for calls, an extension to hashicorp/raft.
 //!
-//! It opens with an identification, which every implementation can read. A mark in its header asks for calls, and a
+//! It opens with an identification, which hashicorp/raft can read since 1.7.0. A mark in its header asks for calls, and a
 //! receiver that takes them repeats the mark in its response. Any other receiver is sent nothing more.
 //!
 //! After that, each message in either direction is two `MessagePack` values: the call's number, and its request or

@@ -70,3 +70,27 @@ fn server_survives_closed_log_pipe() {
     wait_for("a write", || put(&agent.url("/v1/kv/k"), b"v")?.ok());
     assert_eq!(server.0.try_wait().expect("the process status"), None);
 }
+
+#[test]
+fn server_that_finishes_a_request_at_its_stop_passes_leadership_on() {
+    use std::io::Write;
+    use std::net::TcpStream;
+
+    let cluster = Cluster::start(3);
+    let (leader, stopping) = (&cluster.agents[cluster.leader()], &cluster.agents[cluster.follower()]);
+    let mut upload = TcpStream::connect(&stopping.http).expect("a connection");
+    upload
+        .write_all(b"PUT /v1/kv/slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nv")
+        .expect("a write");
+    // The server reads its connections in order, so it has accepted the upload once it responds to this.
+    wait_for("a response", || stopping.request("GET", "/v1/status/leader", b"")?.ok());
+    stopping.signal("TERM");
+    wait_for("the closed port", || {
+        TcpStream::connect(&stopping.http).map_or(Ok(()), |_| Err("open".to_owned()))
+    });
+
+    let transfer = format!("/v1/operator/raft/transfer-leader?id={}&force", stopping.id);
+    wait_for("the transfer", || leader.request("POST", &transfer, b"")?.ok());
+    stopping.wait_for_log("passing leadership on");
+    wait_for("a write", || leader.request("PUT", "/v1/kv/next", b"v")?.ok());
+}

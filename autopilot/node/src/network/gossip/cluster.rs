@@ -76,7 +76,8 @@ impl fmt::Display for ClusterMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { remote, local } = self;
         let remedy = if remote.generations_after(*local).is_some() {
-            "a recovery has separated them: on each server that has stopped serving, run: autopilot operator raft rejoin"
+            "a recovery has separated them: if both sides serve, choose one with \"autopilot operator raft keep\". Then on each \
+             server that has stopped serving, run: autopilot operator raft rejoin"
         } else {
             "to move a server, stop it, move its data directory aside and start it with join, or join a server of the \
              right cluster instead"

@@ -112,7 +112,12 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
                 .with_header("x-autopilot-voters", members.voters().filter(|it| it.id != cluster.id).count()))
         }
         Err(LeaveError::Needed { response, .. }) => {
-            Ok(Reply::new(StatusCode::CONFLICT, "application/json", response))
+            match serde_json::from_str::<serde_json::Value>(&response) {
+                Ok(reasons) if call.pretty => {
+                    Ok(Reply::json(&call, &reasons).with_status(StatusCode::CONFLICT))
+                }
+                _ => Ok(Reply::new(StatusCode::CONFLICT, "application/json", response)),
+            }
         }
         Err(error @ LeaveError::Stopped) => Err(ApiError::Failed(format!(
             "this server has not left: {error}; the remaining servers will remove it"
