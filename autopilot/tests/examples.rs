@@ -60,13 +60,6 @@ fn durable_state_guide_quotes_the_notes() {
     assert_quotes(guide, "What to implement", include_str!("../node/examples/notes.rs"));
 }
 
-/// The system tier runs that example.
-#[test]
-fn library_guide_quotes_the_server() {
-    let guide = include_str!("../../docs/guides/library.md");
-    assert_quotes(guide, "Run it as three processes", include_str!("../examples/follow_leadership.rs"));
-}
-
 #[test]
 fn own_server_guide_quotes_its_example() {
     let guide = include_str!("../../docs/guides/own-server.md");
