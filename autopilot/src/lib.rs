@@ -7,25 +7,27 @@
 //! which takes its place. `docs/guides/library.md` in the repository is the guide, and adds TLS.
 //!
 //! ```no_run
-//! # #[cfg(not(feature = "raft"))] fn main() {}
-//! # #[cfg(feature = "raft")] fn main() {}
+//! # fn main() {}
 //! # #[cfg(feature = "raft")] mod example {
 //! use autopilot::{ManagedRaft, StablePromoter};
 //! use raft::storage::{DataDirectory, LogOptions};
 //! use raft::transport::{TcpOptions, TcpTransport};
 //!
-//! const FOUNDERS: [(&str, &str); 3] = [("n1", "127.0.0.1:7001"), ("n2", "127.0.0.1:7002"), ("n3", "127.0.0.1:7003")];
+//! const FOUNDERS: [(&str, &str); 3] =
+//!     [("n1", "127.0.0.1:7001"), ("n2", "127.0.0.1:7002"), ("n3", "127.0.0.1:7003")];
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let [_, id, address] = &Vec::from_iter(std::env::args())[..] else { return Err("give an id and an address".into()) };
+//!     let [_, id, address] = &Vec::from_iter(std::env::args())[..] else {
+//!         return Err("give an id and an address".into());
+//!     };
 //!     let mut directory = DataDirectory::open(format!("data/{id}"))?;
 //!     let parts = raft::Raft::builder(id.as_str(), Counter(0))
 //!         .log_store(directory.log(LogOptions::default())?)
 //!         .snapshots(directory.snapshots(2)?)
 //!         .transport(TcpTransport::bind(address, TcpOptions::default()).await?);
 //!     let server = ManagedRaft::start(parts, StablePromoter).await?;
-//!     server.form_or_join(FOUNDERS, &[]).await?; // the founders create the cluster once; other servers join it
+//!     server.form_or_join(FOUNDERS, &[]).await?; // creates the cluster, or joins it
 //!     loop {
 //!         println!("{:?}", server.propose("count").await.map(|applied| applied.response));
 //!         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -67,7 +69,8 @@
 //! impl autopilot::Promoter for ThreeVoters {
 //!     fn name(&self) -> &str { "three-voters" }
 //!     fn changes(&self, input: &autopilot::PromoterInput<'_>) -> autopilot::Changes {
-//!         input.changes_to(input.reliable_voters().chain(input.candidates()).take(3), "three servers vote")
+//!         let voters = input.reliable_voters().chain(input.candidates()).take(3);
+//!         input.changes_to(voters, "three servers vote")
 //!     }
 //! }
 //!

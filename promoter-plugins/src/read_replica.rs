@@ -11,8 +11,9 @@ use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, StableP
 use crate::view::View;
 use crate::zones::tag;
 
-/// Never promotes a server that declares `read_replica`, and demotes one that votes; an inner policy,
-/// [`StablePromoter`] unless chosen, decides about the others.
+/// Never promotes a server that declares `read_replica`, and demotes one that votes.
+///
+/// An inner policy, [`StablePromoter`] unless chosen, decides about the others.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadReplicas<P = StablePromoter> {
     inner: P,

@@ -3,3 +3,4 @@
 pub(super) mod autopilot;
 pub(super) mod command;
 mod operator;
+mod replay;
