@@ -142,7 +142,9 @@ impl Executor {
             let result = run.try_write_to_all(servers)?.map(drop);
             for server in servers.iter().filter(|_| result.is_err()) {
                 let state = run.cluster.workload.request(*server, "GET", "operator/autopilot/state", "");
-                if state.is_ok_and(|it| it.status != 200 && it.body.contains("conflict")) {
+                if state
+                    .is_ok_and(|it| it.status != 200 && it.body.contains("acknowledged writes are missing"))
+                {
                     drop(run.run_once(*server, REJOIN, "rejoin")?);
                 }
             }
