@@ -129,7 +129,8 @@ fn env_number(name: &str) -> Option<u64> {
 #[test]
 fn acknowledged_commands_survive_network_disk_and_process_faults() {
     let count = env_number("DRIVER_SEEDS").unwrap_or(SEEDS);
-    let outcomes = run_seeds(0..count, |seed| run(seed, Options::default()));
+    let start = env_number("DRIVER_START").unwrap_or(0);
+    let outcomes = run_seeds(start..start + count, |seed| run(seed, Options::default()));
     let sum =
         |field: fn(&Outcome) -> usize| outcomes.iter().map(|(_, outcome)| field(outcome)).sum::<usize>();
     let (acknowledged, reads) = (sum(|outcome| outcome.acknowledged), sum(|outcome| outcome.reads));

@@ -68,6 +68,13 @@ impl World {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         self.recover(chosen, Power::Stable).await;
+        if self.refusal.contains("stop the servers whose data you do not want") {
+            for host in (0..self.production_count).filter(|host| *host != chosen) {
+                self.crash(host, Crash::Kill).await;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            self.recover(chosen, Power::Stable).await;
+        }
         for host in 0..self.production_count {
             self.start(host).await;
         }

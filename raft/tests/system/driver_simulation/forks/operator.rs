@@ -76,6 +76,7 @@ impl World {
             responses.insert(raft.id().clone(), Response::Report(report(raft).await.into()));
         }
         let plan = plan::decide(&self.hosts[host].id, &responses, &[]);
+        self.refusal = plan.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let plan = plan.inspect_err(|reason| self.trace(format_args!("refused: {reason}"))).ok()?;
         self.truth.has_recovered = true;
         let find = |id: &ServerId| reachable.iter().find(|(_, raft)| raft.id() == id).cloned();

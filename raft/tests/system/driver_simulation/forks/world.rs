@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use raft::fence::{Contact, Reason};
+use raft::fence::{Contact, Reason, Side};
 use raft::transport::MemoryNetwork;
 use raft::{ClusterId, Configuration, LogIndex, Raft, Role, Server, Term};
 use rand::RngExt;
@@ -24,6 +24,8 @@ pub(super) struct World {
     pub(super) knows_drill: bool,
     pub(super) truth: Truth,
     pub(super) reached: BTreeMap<&'static str, u32>,
+    /// Why the last recovery was refused; empty if it was not.
+    pub(super) refusal: String,
     last_value: u64,
     /// The last write that each host has acknowledged in a cluster and a term, since its start.
     last_write: BTreeMap<(usize, Option<ClusterId>, Term), LogIndex>,
@@ -43,6 +45,7 @@ impl World {
             production_count: ids.len(),
             truth: Truth::default(),
             reached: BTreeMap::new(),
+            refusal: String::new(),
             last_value: 0,
             last_write: BTreeMap::new(),
             traces,
@@ -105,14 +108,16 @@ impl World {
         truth.require(Invariant::ServersRun, started.is_ok(), format_args!("{name}: {started:?}"));
         let (state, metrics) = (host.state(), host.server.as_ref().unwrap().raft.current_metrics());
         let was_fenced = host.fenced_in.take().is_some_and(|it| Some(it) == metrics.configuration.cluster());
+        // A rejoin may have been complete before the crash. After a rollback, it does not change the cluster id.
+        let is_replaced = host.replacement.take().is_some_and(|replacement| state.starts_with(&replacement));
         truth.require(
             Invariant::FenceIsDurable,
-            !was_fenced || metrics.fence.is_some(),
+            !was_fenced || is_replaced || metrics.fence.is_some(),
             format_args!("{name}"),
         );
         // The commit index is not durable, so a server may know less after a restart.
         host.applied.truncate(state.len());
-        if host.replacement.take().is_some_and(|replacement| state.starts_with(&replacement)) {
+        if is_replaced {
             host.applied.clear();
         }
         truth.check_state(name, &host.applied, &state);
@@ -210,9 +215,12 @@ impl World {
             servers.iter().filter(|(_, raft)| cluster(raft).is_some_and(|it| clusters.contains(&it)))
         {
             let Ok(side) = raft.side().await else { continue };
-            let undecided = &raft.current_metrics().undecided;
-            if side.history.clusters().filter(|it| clusters.contains(it) && !undecided.contains(it)).count()
-                > 1
+            let mut excused = raft.current_metrics().undecided.clone();
+            for (_, other) in &servers {
+                let Ok(other) = other.side().await else { continue };
+                excused.extend(other.history.cluster().filter(|_| are_both_kept(&side, &other)));
+            }
+            if side.history.clusters().filter(|it| clusters.contains(it) && !excused.contains(it)).count() > 1
             {
                 self.truth.require(
                     Invariant::OneClusterCommits,
@@ -222,4 +230,15 @@ impl World {
             }
         }
     }
+}
+
+/// Whether operators have kept each side over the other, without knowing of the other choice. Such choices cancel out.
+fn are_both_kept(one: &Side, other: &Side) -> bool {
+    let choice = |kept: &Side, dropped: &Side| {
+        let pair = (kept.history.cluster(), dropped.history.cluster());
+        let fence = kept.fences.iter().find(|it| (Some(it.continues), Some(it.fenced)) == pair)?;
+        matches!(fence.reason, Reason::Chosen(_)).then_some(fence.reason)
+    };
+    one.history.cluster() != other.history.cluster()
+        && choice(one, other).is_some_and(|it| Some(it) == choice(other, one))
 }
