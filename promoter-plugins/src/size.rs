@@ -95,6 +95,8 @@ fn estimate(census: &Census, view: &View<'_>, is_hidden: bool, has_canary: bool)
         // It counts both versions if they were promoted before the policy was enabled.
         Some(stable_size) if has_both_in_full && (is_hidden || stable_size == 2 * larger) => larger,
         Some(stable_size) if !is_hidden => stable_size,
+        // Taken for one server and its successor, what remains of three would never get its third voter back.
+        _ if census.voters == 2 => 2,
         _ if census.old_standbys > 0 => larger,
         _ if has_canary && census.new_voters == 1 && census.voters.is_multiple_of(2) => census.old_voters,
         _ if has_successors => larger,

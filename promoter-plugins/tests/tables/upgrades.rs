@@ -42,6 +42,8 @@ fn size_is_estimated_if_nothing_is_remembered() {
             // No cluster is taken below three voters.
             (&[UPGRADE], "V1 V1 V2 S2", 3),
             (&[UPGRADE], "V1 V2", 3),
+            (&[UPGRADE], "V1 V2 S2 S2", 3),
+            (&[CANARY], "V1 V2 S2 S2", 3),
         ],
     );
 }
