@@ -74,6 +74,9 @@ pub struct Fence {
     pub reason: Reason,
     /// Where they part; `None` if only their ids were compared.
     pub split: Option<Split>,
+    /// Release 0.1.5 stored this with [`Reason::Copy`], and needs it after a rollback.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_original_in_use: bool,
 }
 
 /// Why a cluster is fenced, from the weakest reason to the strongest.
@@ -233,7 +236,7 @@ impl Split {
 
 impl Fence {
     pub(crate) const fn recovered(fenced: ClusterId, continues: ClusterId) -> Self {
-        Self { fenced, continues, reason: Reason::Recovered, split: None }
+        Self { fenced, continues, reason: Reason::Recovered, split: None, is_original_in_use: false }
     }
 
     /// Whether both sides have the same cluster id.
