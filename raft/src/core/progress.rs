@@ -116,7 +116,21 @@ impl Progress {
     }
 
     pub(super) fn record_sent(&mut self, sequence: Sequence, now: Time, request: SentRequest) {
+        // At the limit, a heartbeat is sent only in place of one that is presumably lost.
+        if request == SentRequest::Heartbeat && self.unanswered_heartbeats().count() >= HEARTBEATS_MAX {
+            let oldest = self.unanswered_heartbeats().next();
+            if let Some((lost, _)) = oldest {
+                self.outstanding.remove(&lost);
+            }
+        }
         self.outstanding.insert(sequence, (now, request));
+    }
+
+    /// Their sequence numbers and when they were sent, oldest first.
+    fn unanswered_heartbeats(&self) -> impl Iterator<Item = (Sequence, Time)> {
+        let heartbeats =
+            self.outstanding.iter().filter(|(_, (_, request))| *request == SentRequest::Heartbeat);
+        heartbeats.map(|(sequence, (sent, _))| (*sequence, *sent))
     }
 
     pub(super) fn is_outstanding(&self, sequence: Sequence) -> bool {
@@ -198,9 +212,11 @@ impl Progress {
             && self.last_heartbeat.is_some_and(|sent| now.since(sent) < interval)
     }
 
+    /// A transport may need many election timeouts to report a lost heartbeat. So one that was sent before the latest
+    /// accepted one does not count toward the limit.
     pub(super) fn may_send_heartbeat(&self) -> bool {
-        self.outstanding.values().filter(|(_, request)| *request == SentRequest::Heartbeat).count()
-            < HEARTBEATS_MAX
+        let accepted = self.last_heartbeat.unwrap_or(Time::ZERO);
+        self.unanswered_heartbeats().filter(|(_, sent)| *sent >= accepted).count() < HEARTBEATS_MAX
     }
 
     /// Whether the follower finished a catch-up round within `limit` plus its replication time. A round ends once it

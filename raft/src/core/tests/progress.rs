@@ -41,6 +41,21 @@ fn lagging_or_silent_follower_gets_heartbeats_up_to_a_limit() {
 }
 
 #[test]
+fn lost_heartbeats_do_not_hold_up_a_follower_that_accepts_later_ones() {
+    let mut progress = after(SentRequest::Heartbeat);
+    for count in 2..100 {
+        assert!(progress.may_send_heartbeat(), "heartbeat {count}");
+        progress.record_sent(Sequence(count), Time::from_millis(count), SentRequest::Heartbeat);
+        if count % 2 == 0 {
+            progress.measure(Sequence(count), Time::from_millis(count));
+            progress.record_response(Sequence(count));
+        }
+    }
+    assert_eq!((2..100).filter(|count| progress.is_outstanding(Sequence(*count))).count(), 16);
+    assert!(progress.is_outstanding(Sequence(99)));
+}
+
+#[test]
 fn follower_keeps_up_if_it_ends_a_round_within_the_limit_plus_its_replication_time() {
     for (end, keeps_up) in [(460, true), (461, false)] {
         let mut progress = after(append(5, 6));
