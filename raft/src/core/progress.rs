@@ -77,6 +77,8 @@ pub(super) struct Progress {
     pub(super) promised_until: Time,
     /// The sequence number of the newest request that the follower has responded to.
     pub(super) acked_sequence: Sequence,
+    /// The newest heartbeat that it has responded to.
+    answered_heartbeat: Sequence,
     /// When the latest heartbeat that it accepted was sent.
     last_heartbeat: Option<Time>,
     /// The response time of requests without new entries, which do not touch the disk.
@@ -106,6 +108,7 @@ impl Progress {
             last_contact: now,
             promised_until: Time::ZERO,
             acked_sequence: Sequence(0),
+            answered_heartbeat: Sequence(0),
             last_heartbeat: None,
             round_trip: Latency::default(),
             append_latency: Latency::default(),
@@ -119,18 +122,18 @@ impl Progress {
         // At the limit, a heartbeat is sent only in place of one that is presumably lost.
         if request == SentRequest::Heartbeat && self.unanswered_heartbeats().count() >= HEARTBEATS_MAX {
             let oldest = self.unanswered_heartbeats().next();
-            if let Some((lost, _)) = oldest {
+            if let Some(lost) = oldest {
                 self.outstanding.remove(&lost);
             }
         }
         self.outstanding.insert(sequence, (now, request));
     }
 
-    /// Their sequence numbers and when they were sent, oldest first.
-    fn unanswered_heartbeats(&self) -> impl Iterator<Item = (Sequence, Time)> {
+    /// Oldest first.
+    fn unanswered_heartbeats(&self) -> impl Iterator<Item = Sequence> {
         let heartbeats =
             self.outstanding.iter().filter(|(_, (_, request))| *request == SentRequest::Heartbeat);
-        heartbeats.map(|(sequence, (sent, _))| (*sequence, *sent))
+        heartbeats.map(|(sequence, _)| *sequence)
     }
 
     pub(super) fn is_outstanding(&self, sequence: Sequence) -> bool {
@@ -178,6 +181,9 @@ impl Progress {
         let (sent, request) = self.outstanding.remove(&sequence)?;
         self.last_contact = self.last_contact.max(sent);
         self.acked_sequence = self.acked_sequence.max(sequence);
+        if request == SentRequest::Heartbeat {
+            self.answered_heartbeat = self.answered_heartbeat.max(sequence);
+        }
         Some(request)
     }
 
@@ -213,10 +219,10 @@ impl Progress {
     }
 
     /// A transport may need many election timeouts to report a lost heartbeat. So one that was sent before the latest
-    /// accepted one does not count toward the limit.
+    /// answered one does not count toward the limit.
     pub(super) fn may_send_heartbeat(&self) -> bool {
-        let accepted = self.last_heartbeat.unwrap_or(Time::ZERO);
-        self.unanswered_heartbeats().filter(|(_, sent)| *sent >= accepted).count() < HEARTBEATS_MAX
+        self.unanswered_heartbeats().filter(|sequence| *sequence >= self.answered_heartbeat).count()
+            < HEARTBEATS_MAX
     }
 
     /// Whether the follower finished a catch-up round within `limit` plus its replication time. A round ends once it

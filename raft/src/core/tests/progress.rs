@@ -41,15 +41,16 @@ fn lagging_or_silent_follower_gets_heartbeats_up_to_a_limit() {
 }
 
 #[test]
-fn lost_heartbeats_do_not_hold_up_a_follower_that_accepts_later_ones() {
+fn lost_heartbeats_do_not_hold_up_a_follower_that_responds_to_later_ones() {
     let mut progress = after(SentRequest::Heartbeat);
     for count in 2..100 {
         assert!(progress.may_send_heartbeat(), "heartbeat {count}");
         progress.record_sent(Sequence(count), Time::from_millis(count), SentRequest::Heartbeat);
         if count % 2 == 0 {
-            progress.measure(Sequence(count), Time::from_millis(count));
             progress.record_response(Sequence(count));
         }
+        // Appends are lost too.
+        progress.probe_from(LogIndex(6));
     }
     assert_eq!((2..100).filter(|count| progress.is_outstanding(Sequence(*count))).count(), 16);
     assert!(progress.is_outstanding(Sequence(99)));
