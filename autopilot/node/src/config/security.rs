@@ -242,7 +242,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
             continue;
         }
         let hash = match (hash, file) {
-            (Some(hash), None) => parse_hash(&shown, &hash)?,
+            (Some(hash), None) => parse_hash("token.hash", &shown, &hash)?,
             (None, Some(file)) if tokens.server_token.is_none() => {
                 tokens.server_token.insert(read_token(&file)?).hash()
             }
@@ -263,11 +263,22 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
                 );
             }
         };
-        let previous_hash = previous_hash.map(|text| parse_hash(&shown, &text)).transpose()?;
-        for hash in [hash].into_iter().chain(previous_hash) {
+        let mut hashes = vec![("token.hash", hash)];
+        if let Some(text) = previous_hash {
+            let key = "token.previous_hash";
+            let previous = parse_hash(key, &shown, &text)?;
+            if previous == hash {
+                return invalid(
+                    key,
+                    format!("equals the hash of {shown:?}; put the new token's hash into hash"),
+                );
+            }
+            hashes.push((key, previous));
+        }
+        for (key, hash) in hashes {
             if tokens.known.iter().any(|token| token.hash == hash) {
                 return invalid(
-                    "token.hash",
+                    key,
                     format!("{shown:?} has the same hash as another token; remove one of them"),
                 );
             }
@@ -277,9 +288,9 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
     Ok(tokens)
 }
 
-fn parse_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
+fn parse_hash(key: &'static str, name: &str, text: &str) -> Result<Hash, ConfigError> {
     Hash::parse(text.trim()).ok_or_else(|| ConfigError::Value {
-        key: "token.hash",
+        key,
         message: format!(
             "the hash of {name:?} is not a SHA-256 in 64 hexadecimal digits; create a token and its hash with: \
              autopilot token new"

@@ -89,6 +89,10 @@ fn invalid_settings_fail_startup_with_a_remedy() {
         &["token.hash", "\"a\"", "autopilot token new"],
     );
     assert_contains(&with("[[token]]\nname = \"a\""), &["token.hash", "is missing for \"a\""]);
+    for (previous, problem) in [("abc", "not a SHA-256"), (hash, "equals the hash of \"a\"")] {
+        let entry = format!("[[token]]\nname = \"a\"\nhash = \"{hash}\"\nprevious_hash = \"{previous}\"");
+        assert_contains(&with(&entry), &["token.previous_hash", problem]);
+    }
     assert_contains(
         &with(&format!("[[token]]\nname = \"a\"\nhash = \"{hash}\"\nwrites = true")),
         &["wrong.toml:4", "writes"],
