@@ -108,7 +108,8 @@ impl Read<'_> {
         Ok(self.local().await?.reply)
     }
 
-    /// Asks only for the index, because a large body would take the leader's memory.
+    /// Asks only for the index, because a large body would take the leader's memory. The local read must follow, or the
+    /// index could cover a change that the body lacks.
     async fn leaders_index(&self) -> Option<u64> {
         let route = if matches!(self.topic, Topic::Sessions) { SESSION_LIST_ROUTE } else { KEY_ROUTE };
         self.service.node.index_at_leader(route, self.call).await

@@ -131,6 +131,17 @@ impl LeaderClient {
         self.post_to(&peer, path, body, RESPONSE_TIMEOUT).await
     }
 
+    /// Like [`LeaderClient::post`], but gives up as soon as this server stops following that leader.
+    pub(crate) async fn post_while_following(&self, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
+        let mut metrics = self.raft.status_changes();
+        let leader = metrics.borrow().leader.clone();
+        let lost = async { drop(metrics.wait_for(|current| current.leader != leader).await) };
+        tokio::select! {
+            response = self.post(path, body) => response,
+            () = lost => Err(ApiError::NoLeader),
+        }
+    }
+
     /// Like [`LeaderClient::post`], to any server.
     pub(crate) async fn post_to(
         &self,

@@ -58,7 +58,8 @@ pub(crate) async fn index_at_leader(
     let ask = async {
         let _permit = capacity.admit_forward(client_address(call), Forward::Read).await.ok()?;
         let watches = [(route, format!("{}?{}", call.path, call.query))];
-        let body = leader.post(PATH, serde_json::to_vec(&watches).expect("strings").into()).await.ok()?;
+        let request = serde_json::to_vec(&watches).expect("strings").into();
+        let body = leader.post_while_following(PATH, request).await.ok()?;
         serde_json::from_slice::<Indexes>(&body).ok()?.indexes.pop()?
     };
     tokio::time::timeout(INDEX_TIMEOUT, ask).await.ok()?
