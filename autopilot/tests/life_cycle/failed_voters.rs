@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use autopilot::plan::Action;
 use autopilot::testing::Situation;
 use autopilot::{Cluster, ClusterError, Config, Promoter, PromoterInput, ServerState, StablePromoter};
 
@@ -95,6 +96,7 @@ async fn next_leader_takes_the_second_step_once() {
     fleet.fail_over().await;
     sleep_secs(3).await;
     assert_eq!((&*fleet.voters(), fleet.autopilot.state().stable_size), ("n1 n2 n3 n6", Some(5)));
+    assert_eq!(fleet.decision(Action::Remove, "n3"), "grace", "the promotion has paid for the floor");
     fleet.autopilot.resume().await.unwrap();
     sleep_secs(15).await;
     assert_eq!(fleet.voters(), "n1 n2 n6");
@@ -305,6 +307,8 @@ fn demotions_that_help_only_together_need_budget_for_all_and_share_the_cool_down
         assert_eq!(step(&five.clone().with(|it| it.memory.removals = vec![it.now; spent])), expected);
     }
     let four = just_died(stable(4, 0), "n4");
+    let without_budget = four.clone().with(|it| it.memory.removals = vec![it.now; 5]);
+    assert_eq!(step(&without_budget), demote("n4"), "a fourth voter is surplus");
     let four = four.with(|it| it.memory.voter_removed_at = Some(it.now - Duration::from_secs(6)));
     assert_eq!(step(&four), None);
     let after_failover = four.with(|it| it.memory.first_state_at = Some(it.now - Duration::from_secs(5)));

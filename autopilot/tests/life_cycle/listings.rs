@@ -6,8 +6,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use autopilot::capacity::{Capacity, CapacityConfig};
-use autopilot::overrides::LeaveResponse;
-use autopilot::{ClusterError, Config, EventKind, KnownServer, Promoter, Reason, StablePromoter};
+use autopilot::overrides::{LeaveResponse, OverrideRequest};
+use autopilot::plan::Action;
+use autopilot::{
+    Changes, Cluster, ClusterError, Config, EventKind, KnownServer, Promoter, Reason, StablePromoter,
+};
 
 use super::Fleet;
 use crate::support::fakes::{address, alive};
@@ -61,6 +64,66 @@ async fn listed_standby_stands_in_for_a_dead_voter_until_another_can() {
     assert!(!fleet.votes("n3") && fleet.votes("n4") != fleet.votes("n5"));
     fleet.add("n6", 30).await;
     assert_eq!(fleet.cluster.voters(), ["n1", "n2", "n6"].map(id));
+    assert!(fleet.application.states().iter().all(|it| it.voters.len() == 3), "both steps are swaps");
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_stand_in_keeps_its_vote_during_its_maintenance() {
+    let fleet = shrinking().await;
+    fleet.kill("n3", 8).await;
+    let (server, lasts, why) = (Some(id("n4")), Duration::from_secs(60), String::new());
+    let maintenance = OverrideRequest::Schedule { server, starts_in: Duration::ZERO, lasts, why };
+    fleet.autopilot.apply_override(maintenance).await.unwrap();
+    fleet.add("n6", 50).await;
+    assert_eq!(fleet.cluster.voters(), ["n1", "n2", "n4"].map(id));
+    sleep_secs(25).await;
+    assert_eq!(fleet.cluster.voters(), ["n1", "n2", "n6"].map(id));
+}
+
+#[tokio::test(start_paused = true)]
+async fn vacancy_goes_to_an_unlisted_server_even_if_the_promoter_prefers_a_listed_one() {
+    let in_order_of_id = proposing(|input| {
+        let mut changes = Changes::default();
+        if input.state.voters.len() < 3 {
+            for server in input.state.servers.values().filter(|it| !it.is_voter()) {
+                changes.promote(&server.id, "fewer than three vote");
+            }
+        }
+        changes
+    });
+    let fleet = Fleet::start(3, 1, in_order_of_id).await;
+    fleet.state_size(3).await;
+    assert_eq!(fleet.capacity(), "size 3, surplus n4");
+    fleet.add("n5", 15).await;
+    fleet.cluster.remove_server(id("n3"), None).await.unwrap();
+    sleep_secs(15).await;
+    assert_eq!(fleet.cluster.voters(), ["n1", "n2", "n5"].map(id));
+    assert!(fleet.application.states().iter().all(|it| !it.voters.contains(&id("n4"))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_standby_is_not_swapped_in_if_swaps_are_turned_off() {
+    let fleet = shrinking().await;
+    let mut config = Config { min_quorum: 3, ..Config::default() };
+    config.removal.swap = false;
+    fleet.application.set_config(Some(config));
+    fleet.kill("n3", 60).await;
+    assert_eq!(fleet.cluster.voters(), ["n1", "n2", "n3"].map(id));
+}
+
+#[tokio::test(start_paused = true)]
+async fn promoter_cannot_make_a_listed_voter_leader() {
+    let prefers_n4 = proposing(|input| {
+        let mut changes = take(3).changes(input);
+        if input.state.voters.contains(&id("n4")) {
+            changes.transfer_to(&id("n4"), "it is preferred");
+        }
+        changes
+    });
+    let fleet = Fleet::start(3, 1, prefers_n4).await;
+    fleet.state_size(3).await;
+    fleet.kill("n3", 20).await;
+    assert_eq!(fleet.decision(Action::Transfer, "n4"), "listed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,6 +239,14 @@ async fn listing_that_costs_a_zone_its_vote_is_a_finding() {
     assert!(
         finding.contains("domains is 0 and could be 1") && finding.contains("n4 was listed"),
         "{finding}"
+    );
+
+    fleet.cluster.atomic(false);
+    fleet.kill("n2", 15).await;
+    let findings = fleet.autopilot.findings();
+    assert!(
+        findings.iter().all(|it| !it.to_string().contains("domains is 0 and could be 1: standby")),
+        "{findings:?}"
     );
 }
 

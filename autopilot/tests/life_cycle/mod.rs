@@ -9,6 +9,7 @@ mod unique_writes;
 
 use std::collections::BTreeMap;
 
+use autopilot::plan::Action;
 use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{Autopilot, Builder, Config, KnownServer, Promoter};
 
@@ -60,6 +61,13 @@ impl Fleet {
 
     async fn fail_over(&mut self) {
         self.autopilot = fail_over(&self.cluster, &self.builder, &self.autopilot).await;
+    }
+
+    /// The reason code of the last plan's decision.
+    fn decision(&self, action: Action, server: &str) -> &'static str {
+        let plan = self.autopilot.last_plan();
+        let decision = plan.decisions.iter().find(|it| it.action == action && it.server == id(server));
+        decision.unwrap_or_else(|| panic!("{plan:#?}")).reason.code()
     }
 
     fn has(&self, server: &str) -> bool {

@@ -174,3 +174,13 @@ async fn fallback_floor_keeps_three_voters_unless_min_quorum_is_set() {
         assert_eq!(fleet.has("n3"), stays, "{voters} voters, min_quorum {min_quorum}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn cordon_outlasts_a_removal_for_silence() {
+    let fleet = Fleet::start(3, 1, take(3)).await;
+    fleet.autopilot.cordon("n4", "").await.unwrap();
+    fleet.kill("n4", 60).await;
+    assert!(!fleet.has("n4"));
+    fleet.add("n4", 1).await;
+    assert!(fleet.autopilot.last_overrides().cordoned.contains_key(&id("n4")));
+}

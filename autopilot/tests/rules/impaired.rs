@@ -35,6 +35,7 @@ fn slow_voter_is_replaced_only_atomically_and_by_a_faster_standby() {
     let slow = || timed("n3", &[2, 2, 200, 200, 2]);
     keeping_three(&slow(), "swap n5 replaces");
     keeping_three(&slow().config(|it| it.removal.swap = false), "");
+    keeping_three(&slow().config(|it| it.health = Config::reference().health), "");
     keeping_three(&slow().with(|it| it.capabilities.atomic = false), "");
     let insists_on_n4 = proposing(|input| match input.state.voters.len() {
         3 => Changes::default(),

@@ -2,6 +2,7 @@
 
 mod departures;
 mod explanations;
+mod failed_voters;
 mod impaired;
 mod probe;
 mod proposals;

@@ -140,6 +140,8 @@ fn second_demotion_for_one_promotion_panics() {
             std::panic::AssertUnwindSafe(|| gate.assert_kept(Origin::Automatic, &change, &reason, None));
         let message = std::panic::catch_unwind(assert).err().map(|it| *it.downcast::<String>().unwrap());
         assert_eq!(message, expected.map(|text| format!("{change}: it leaves fewer voters than {text}")));
+        // A user's own driver does not pass the round.
+        Gate { round: None, ..gate }.assert_kept(Origin::Automatic, &change, &reason, None);
     }
 }
 
