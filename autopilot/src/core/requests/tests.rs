@@ -303,7 +303,7 @@ fn last_running_server_with_a_state_departs_only_by_force() {
 #[test]
 fn refusal_does_not_rest_on_an_uncommitted_configuration() {
     let changing = || on(cluster(3, 1).with(|it| it.view.configuration_committed = false));
-    changing().check(add("n9", "n3"), "round => change-in-progress");
+    changing().check(admit("n9", "n3"), "round => change-in-progress");
     changing().with_distinct_state(&["n3", "n5"]).check(leave("n3"), "round => change-in-progress");
     let mut driver = changing();
     driver.caller.refuses_unknown_ids = true;

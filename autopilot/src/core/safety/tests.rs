@@ -121,6 +121,7 @@ fn change_that_breaks_the_guarantee_panics() {
 #[test]
 #[cfg(debug_assertions)]
 fn second_demotion_for_one_promotion_panics() {
+    use crate::core::Inputs;
     use crate::model::Step;
 
     let five = three().voter("n4").voter("n5").failed("n4").failed("n5");
@@ -140,8 +141,9 @@ fn second_demotion_for_one_promotion_panics() {
             std::panic::AssertUnwindSafe(|| gate.assert_kept(Origin::Automatic, &change, &reason, None));
         let message = std::panic::catch_unwind(assert).err().map(|it| *it.downcast::<String>().unwrap());
         assert_eq!(message, expected.map(|text| format!("{change}: it leaves fewer voters than {text}")));
-        // A user's own driver does not pass the round.
-        Gate { round: None, ..gate }.assert_kept(Origin::Automatic, &change, &reason, None);
+        // Without settings, there is no minimum.
+        let round = Some((&Inputs { config: None, ..inputs.clone() }, evidence));
+        Gate { round, ..gate }.assert_kept(Origin::Automatic, &change, &reason, None);
     }
 }
 
