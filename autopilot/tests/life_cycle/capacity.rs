@@ -53,18 +53,6 @@ impl Fleet {
 }
 
 #[tokio::test(start_paused = true)]
-async fn under_a_stated_size_a_new_server_replaces_one_that_fails_later() {
-    let fleet = Fleet::start(3, 2, take(3)).await;
-    let capacity = CapacityConfig::default().with_missing_after(Duration::from_secs(5));
-    fleet.application.set_capacity(capacity.with_wanted_servers(5));
-    sleep_secs(3).await;
-    fleet.stop_with_approval("n5", 4).await;
-    fleet.add("n6", 4).await;
-    fleet.kill("n4", 12).await;
-    assert_eq!(fleet.autopilot.capacity().unwrap().missing, []);
-}
-
-#[tokio::test(start_paused = true)]
 async fn server_that_returns_after_its_replacement_is_surplus() {
     let mut fleet = Fleet::start(3, 0, take(3)).await.without_delay();
     fleet.kill("n3", 4).await;

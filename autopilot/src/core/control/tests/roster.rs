@@ -430,6 +430,17 @@ fn next_round_learns_who_is_replaced_or_lost() {
 }
 
 #[test]
+fn only_under_a_stated_size_may_a_new_server_replace_one_that_fails_later() {
+    let may_replace_n5 = |fleet: Fleet| {
+        let roster = fleet.fail("n4").join("n6").roster.0;
+        let bound_to = &roster[&id("n6")].may_replace;
+        bound_to.is_empty() || bound_to.contains(&id("n5"))
+    };
+    assert!(!may_replace_n5(fleet(3, &["n4", "n5"])));
+    assert!(may_replace_n5(fleet(3, &["n4", "n5"]).size(5)));
+}
+
+#[test]
 fn dead_voter_is_succeeded_by_a_promotion_that_cannot_be_undone() {
     let dead = fleet(3, &["n4", "n5"]).voters(3).fail("n3").fail("n5");
     let dead = dead.inputs(|it| it.capabilities.demotion = false);
