@@ -25,9 +25,11 @@ fn memory_limit_mb(cluster: &Cluster) -> u64 {
     let code = if cfg!(debug_assertions) { 30 } else { 0 };
     let data =
         if cluster.shape.has_database() { DATABASE_CACHE_MB } else { 2 * (cluster.shape.state_mb + 2) };
-    let process = if cluster.shape.program == Program::Typed { 196 } else { 96 };
+    // The allocator holds a typed state's freed copies, and the pages that leave redb's cache while a client writes
+    // large values at full speed.
+    let allocator = if matches!(cluster.shape.program, Program::Typed | Program::Durable) { 100 } else { 0 };
     let followers = 10 * cluster.shape.servers().saturating_sub(3) as u64;
-    code + data + process + followers
+    code + data + 96 + allocator + followers
 }
 
 impl Resources {
