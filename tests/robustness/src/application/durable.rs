@@ -51,15 +51,19 @@ impl Store {
     }
 }
 
+fn load_meta(table: &impl ReadableTable<(), &'static [u8]>) -> DatabaseResult<Meta> {
+    match table.get(())? {
+        Some(meta) => Ok(rmp_serde::from_slice(meta.value())?),
+        None => Ok(Meta::default()),
+    }
+}
+
 fn load(
     meta: &impl ReadableTable<(), &'static [u8]>,
     entries: &impl ReadableTable<&'static str, (&'static str, u64)>,
     prefix: &str,
 ) -> DatabaseResult<State> {
-    let mut state = State::default();
-    if let Some(meta) = meta.get(())? {
-        state.meta = rmp_serde::from_slice(meta.value())?;
-    }
+    let mut state = State { meta: load_meta(meta)?, ..State::default() };
     for row in entries.range(prefix..&*format!("{prefix}{}", char::MAX))? {
         let (key, entry) = row?;
         state.entries.insert(key.value().to_owned(), (copy_value(prefix, entry.value().0), entry.value().1));
@@ -138,9 +142,14 @@ impl Durable for Store {
     }
 
     fn export(view: &ReadTransaction, mut emit: impl FnMut(Row) -> DatabaseResult<()>) -> DatabaseResult<()> {
-        let State { entries, meta } = Self::read(view, "")?;
-        emit(Row::Meta(meta))?;
-        entries.into_iter().try_for_each(|(key, entry)| emit(Row::Entry(key, entry)))
+        // A read of all keys would give only the hashes of long values.
+        emit(Row::Meta(load_meta(&view.open_table(META)?)?))?;
+        for row in view.open_table(ENTRIES)?.iter()? {
+            let (key, entry) = row?;
+            let (value, revision) = entry.value();
+            emit(Row::Entry(key.value().to_owned(), (value.to_owned(), revision)))?;
+        }
+        Ok(())
     }
 
     fn import(transaction: &mut WriteTransaction, mut rows: impl Iterator<Item = Row>) -> DatabaseResult<()> {
