@@ -62,6 +62,17 @@ fn leader_that_misses_members_yields_to_a_voter_that_reaches_all() {
 }
 
 #[test]
+fn unreachable_leader_stays_unless_the_others_reach_each_other() {
+    let to_leader = [("n2", "n1"), ("n3", "n1")];
+    keeping_three(&healthy(3, 0).broken(&to_leader), "transfer n2 leader-unhealthy");
+    let split = || healthy(3, 0).broken(&[("n2", "n1"), ("n3", "n1"), ("n3", "n2")]);
+    keeping_three(&split(), "transfer n1 broken-link");
+    keeping_three(&split().stalled("n1"), "transfer n2 leader-unhealthy");
+    let five = healthy(5, 0).broken(&[("n2", "n1"), ("n3", "n1"), ("n4", "n1"), ("n3", "n2")]);
+    decides(&five, &scripted(), "transfer n4 leader-unhealthy");
+}
+
+#[test]
 fn slow_leader_yields_so_that_a_standby_can_take_its_vote() {
     let slow = || timed("n1", &[200, 200, 200, 2]);
     keeping_three(&slow(), "transfer n2 outlier");

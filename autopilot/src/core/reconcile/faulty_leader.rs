@@ -26,8 +26,20 @@ pub(crate) fn transfer(
         let reason = Reason::QuorumAfter { healthy, quorum: state.quorum };
         return vec![Candidate::refused(leader, Action::Transfer, reason)];
     }
+    if let Some(reason) = split_followers(state, safety) {
+        return vec![Candidate::refused(leader, Action::Transfer, reason)];
+    }
     let reason = Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() };
     Succession::new(input, safety, promoter).transfer_to_best(leader, reason)
+}
+
+/// Returns a broken link if the leader's only fault is that it is unreachable, and no quorum of the others reaches each
+/// other. The transfer would fail, and the leader would be elected again without its knowledge of the links.
+fn split_followers(state: &State, safety: &Safety<'_>) -> Option<Reason> {
+    let mut faults = state.server(state.leader.as_ref()?)?.health.failed_checks();
+    let is_only_unreachable = faults.all(|it| matches!(it, HealthReason::Unreachable { .. }));
+    let (from, to) = safety.current.broken_links().next()?.clone();
+    (is_only_unreachable && safety.current.tolerance().is_none()).then_some(Reason::BrokenLink { from, to })
 }
 
 /// The next leader needs a quorum that it can connect to, and that persists entries.
