@@ -259,6 +259,11 @@ impl Cluster {
         distance.chain(self.faults.iter().flat_map(|fault| fault.rules.clone())).collect()
     }
 
+    /// Returns whether two of these servers have a longer round trip than the default settings support.
+    pub(crate) fn are_too_distant(&self, servers: &[usize]) -> bool {
+        super::truth::are_too_distant(&self.rules(), servers)
+    }
+
     fn apply_faults(&mut self) -> Result<()> {
         self.truth.changed = self.now();
         let host = |server| self.workload.host(server);

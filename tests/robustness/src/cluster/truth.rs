@@ -97,6 +97,19 @@ pub(crate) struct Forfeit {
     pub(crate) is_recovery: bool,
 }
 
+/// Returns whether Raft's messages between two of these servers take longer than the default settings support.
+pub(super) fn are_too_distant(rules: &[Rule], servers: &[usize]) -> bool {
+    let mut delays = [[0; SERVERS_MAX]; SERVERS_MAX];
+    for &Rule { from, to, port, effect } in rules {
+        let Effect::Delay(delay) = effect else { continue };
+        if port.is_none_or(|it| it == Port::Raft) && servers.contains(&from) && servers.contains(&to) {
+            delays[from][to] += delay;
+            delays[to][from] += delay;
+        }
+    }
+    servers.iter().any(|a| servers.iter().any(|b| a != b && delays[*a][*b] > 2 * DELAY_MAX_MS))
+}
+
 impl Truth {
     pub(crate) fn observe_links(&mut self, rules: &[Rule], now: Seconds) {
         for &Rule { from, to, .. } in rules {
@@ -157,5 +170,15 @@ mod tests {
             let quorum = truth.oldest_quorum(3, |group| group.len() >= 2).unwrap();
             assert_eq!(truth.working_since(&quorum) as u32, since, "{rules:?}");
         }
+    }
+
+    #[test]
+    fn delays_add_up_to_the_round_trip_of_raft() {
+        let delay = |from, to, port, delay| Rule { from, to, port, effect: Effect::Delay(delay) };
+        let with = |extra| [delay(0, 1, None, 125), delay(1, 0, None, 125), extra];
+        assert!(are_too_distant(&with(delay(1, 0, None, 100)), &[0, 1]));
+        assert!(!are_too_distant(&with(delay(1, 0, None, 100)), &[0, 2]));
+        assert!(!are_too_distant(&with(delay(1, 0, None, 50)), &[0, 1]));
+        assert!(!are_too_distant(&with(delay(1, 0, Some(Port::Http), 100)), &[0, 1]));
     }
 }

@@ -194,6 +194,13 @@ impl Executor {
     /// Kills servers that the cluster claims to do without, while all other faults go on.
     pub(super) fn expect_to_survive(&mut self, victims: &[usize], claim: &str) -> Result<()> {
         let names = self.cluster.names(victims);
+        let mut survivors = self.cluster.roles.voters();
+        survivors.retain(|voter| !victims.contains(voter));
+        if self.cluster.are_too_distant(&survivors) {
+            self.journal
+                .note(format_args!("sparing {names}: the guarantee does not cover the others' round trip"));
+            return Ok(());
+        }
         let limit = outage_limit(&self.cluster);
         self.journal.note(format_args!("killing {names}, as {claim} allows"));
         self.holds_faults = true;
