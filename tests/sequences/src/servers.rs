@@ -385,7 +385,9 @@ impl ApplicationIntegration for Application {
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         let readable_at = self.shared.lock().ledger_readable_at;
         tokio::time::sleep_until(readable_at).await;
-        self.inner.load_ledger().await
+        // Its age is real time, which also passes while the search plays other sequences.
+        let stored = self.inner.load_ledger().await?;
+        Ok(stored.map(|it| StoredLedger { age: Duration::ZERO, age_min: Duration::ZERO, ..it }))
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
