@@ -1,5 +1,7 @@
 //! A connection pool for requests to other servers.
 
+use std::error::Error as _;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use hyper_util::rt::TokioExecutor;
 use raft::{ClusterId, Raft};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
@@ -115,13 +118,24 @@ impl PeerClient {
         serde_json::from_slice(&body).ok()
     }
 
-    /// Returns whether the server responds, with any status, to a request of at least this size. Waits without a limit.
+    /// Returns whether a request of at least this size reaches the server, even if it is rejected. Waits without a limit.
     pub(crate) async fn ping(&self, to: &Peer, bytes: usize) -> bool {
         let request = self
             .request(Method::GET, to, "/livez")
             .header(INTERNAL, 1)
             .header("x-padding", "0".repeat(bytes));
-        self.exchange(request, Duration::MAX).await.is_some()
+        let Ok(request) = request.body(Body::empty()) else { return false };
+        match self.send(request).await {
+            Ok(response) => {
+                // Only then does the connection return to the pool.
+                let _ = Limited::new(response.into_body(), SMALL_BYTES_MAX).collect().await;
+                true
+            }
+            // The kernel also accepts connections for a process that answers no TLS handshake.
+            Err(error) if is_timeout(&error) => false,
+            // Its security settings may differ.
+            Err(_) => TcpStream::connect(to.http).await.is_ok(),
+        }
     }
 
     /// Sends a request on this server's own behalf whose response may take minutes, and waits for as long as the server
@@ -202,6 +216,11 @@ impl PeerClient {
     }
 }
 
+fn is_timeout(error: &Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::TimedOut)
+}
+
 pub(crate) fn with_cluster_header(request: request::Builder, cluster: Option<ClusterId>) -> request::Builder {
     match cluster {
         Some(cluster) => request.header(CLUSTER, cluster.to_string()),
@@ -212,4 +231,38 @@ pub(crate) fn with_cluster_header(request: request::Builder, cluster: Option<Clu
 /// Returns the id of this server's cluster; `None` before it has joined one.
 pub(crate) fn cluster_of(raft: &Raft) -> Option<ClusterId> {
     raft.current_metrics().configuration.cluster()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::network::security::ca;
+    use crate::network::security::certificates::{Certificates, Section, TlsConfig};
+
+    #[tokio::test]
+    async fn rejected_tls_handshake_reaches_the_server_but_an_unanswered_one_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let issued = ca::make(dir.path(), &["n1".parse().unwrap()], &[], 1).unwrap();
+        let [cert, key] = issued.files[0].clone();
+        let config = TlsConfig {
+            section: Section::Tls,
+            cert,
+            key,
+            ca: issued.authority,
+            name: "localhost".try_into().unwrap(),
+            optional: false,
+            verify_clients: true,
+        };
+        let mut security = Security::default();
+        security.certificates = Some(Certificates::load(config, None).unwrap());
+        let client = PeerClient::new(Arc::new(security), Arc::default());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = Peer { id: None, http: listener.local_addr().unwrap() };
+
+        let (is_reached, ()) = tokio::join!(client.ping(&peer, 0), async { drop(listener.accept().await) });
+        assert!(is_reached);
+        assert!(!client.ping(&peer, 0).await);
+    }
 }

@@ -124,10 +124,7 @@ pub(crate) async fn measure(
     if cluster.peers.is_partitioned(&peer) {
         return None;
     }
-    let http = async {
-        // A server that rejects the request, because its security settings differ, has still been reached.
-        cluster.peers.ping(&peer, bytes).await || connect(peer.http).await.is_some()
-    };
+    let http = cluster.peers.ping(&peer, bytes);
     let (round_trip, is_reached) = timeout(limit, async { tokio::join!(connect(raft), http) }).await.ok()?;
     round_trip.filter(|_| is_reached)
 }
