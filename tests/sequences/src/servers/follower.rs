@@ -2,6 +2,7 @@
 //! judge.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::time::Duration;
 
 use autopilot::core::requests::{Request, Response};
@@ -116,16 +117,28 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
         true
     }
 
-    /// Checks that the follower reports what the leader knew at the start of the call, or knows at its end.
+    /// Checks that the follower reports what the leader knew at some moment of the call.
     pub(super) fn check_health(&self, follower: &ManagedRaft) -> Result<(), ManagedError> {
         let own = || self.leading().map(|(_, it)| (public_part(&it.state()), it.findings().to_vec()));
-        let before = own();
-        let health = self.complete(follower.health())?;
-        let (reported, after) = (Some((public_part(&health.state), health.findings)), own());
-        assert!(
-            reported == before || reported == after,
-            "a follower reports {reported:?}, the leader {after:?}"
-        );
+        let mut known = vec![own()];
+        let record_rounds = async {
+            if let Some(mut changes) = self.leading().map(|(_, it)| it.state_changes()) {
+                while changes.changed().await.is_ok() {
+                    known.push(own());
+                }
+            }
+            pending().await
+        };
+        let health = self.complete(async {
+            tokio::select! {
+                biased;
+                never = record_rounds => never,
+                health = follower.health() => health,
+            }
+        })?;
+        known.push(own());
+        let reported = Some((public_part(&health.state), health.findings));
+        assert!(known.contains(&reported), "a follower reports {reported:?}, the leader {known:?}");
         Ok(())
     }
 }
