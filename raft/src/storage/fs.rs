@@ -381,7 +381,7 @@ impl FileSystem for StdFileSystem {
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn LockGuard>>> {
         let Some(file) = hard_links::try_lock(path)? else { return Ok(None) };
-        Ok(Some(Box::new(StdLock { _file: file })))
+        Ok(Some(Box::new(StdLock(file))))
     }
 }
 
@@ -413,9 +413,13 @@ impl File for StdFile {
 }
 
 #[derive(Debug)]
-struct StdLock {
-    /// Closing the file releases the lock.
-    _file: fs::File,
+struct StdLock(fs::File);
+
+impl Drop for StdLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process that another thread starts has a copy of it until `exec`.
+        let _ = self.0.unlock();
+    }
 }
 
 impl LockGuard for StdLock {}
@@ -426,5 +430,20 @@ impl LockGuard for (Arc<dyn LockGuard>, StdLock) {}
 pub(super) fn also_lock_directory(held: Arc<dyn LockGuard>, path: &Path) -> Option<Arc<dyn LockGuard>> {
     let Ok(directory) = fs::File::open(path) else { return Some(held) };
     let is_taken = matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock));
-    (!is_taken).then(|| Arc::new((held, StdLock { _file: directory })) as _)
+    (!is_taken).then(|| Arc::new((held, StdLock(directory))) as _)
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_ends_while_a_child_process_has_its_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("lock");
+        let file = hard_links::try_lock(&path).unwrap().unwrap();
+        let _inherited = file.try_clone().unwrap();
+        drop(StdLock(file));
+        assert!(StdFileSystem.try_lock(&path).unwrap().is_some());
+    }
 }
