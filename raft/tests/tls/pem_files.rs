@@ -54,7 +54,7 @@ fn errors_never_hold_the_key() {
     let bytes = format!("{:?}", line.as_bytes());
     let one_line = files.ca.with_file_name("one-line.pem");
     for ending in ["", "x"] {
-        fs::write(&one_line, pem.replace('\n', " ") + ending).unwrap();
+        fs::write(&one_line, pem.replace(['\r', '\n'], " ") + ending).unwrap();
         for path in [&one_line, Path::new(&pem)] {
             for error in [load_error(&files.certificate, path, &files.ca), load_error(path, path, path)] {
                 let text = format!("{error} {error:?}");
