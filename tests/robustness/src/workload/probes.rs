@@ -7,6 +7,7 @@ use serde_json::json;
 use super::shared::{View, Workload, Write, is_refusal};
 use crate::plan::Program;
 
+/// It sorts after the prefixes of keys that are overwritten, so that a snapshot that lacks its end loses a checked write.
 pub(crate) const SET_PREFIX: &str = "set/";
 
 /// Writes new keys, so that every lost write stays visible.

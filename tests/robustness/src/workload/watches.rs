@@ -23,7 +23,7 @@ pub(super) fn run(workload: &Workload, server: usize) {
     if workload.shape.program != Program::Agent {
         return;
     }
-    let prefix = format!("kv/watched/n{}/", server + 1);
+    let prefix = format!("kv/observed/n{}/", server + 1);
     let key = format!("{prefix}key");
     let query = if rand::random() { format!("{key}?raw") } else { format!("{prefix}?recurse") };
     let waiting = Mutex::default();
