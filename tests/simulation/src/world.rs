@@ -7,6 +7,7 @@ mod cluster_id;
 mod cluster_view;
 mod compaction;
 mod convergence;
+mod dead_ends;
 mod delivery;
 mod effects;
 mod event;

@@ -103,7 +103,7 @@ impl World {
     pub fn check_convergence(&mut self) {
         let limit = liveness::phase_timeout(&self.options, &self.servers);
         let began = self.now;
-        if !self.run_until(limit, |world| liveness::established_leader(&world.servers).is_some()) {
+        if !self.run_with_operator(limit, |world| liveness::established_leader(&world.servers).is_some()) {
             return self.check("liveness", Err(format!("no leader within {limit:?} after the faults ended")));
         }
         self.record_max_time_since("ms until a leader after healing, at most", began);
@@ -132,7 +132,7 @@ impl World {
             return self.check("liveness", Err(format!("no new command commits within {limit:?}")));
         }
         let mut last_verdict = Ok(());
-        let converged = self.run_until(limit, |world| {
+        let converged = self.run_with_operator(limit, |world| {
             let Some(leader) = liveness::established_leader(&world.servers) else { return false };
             last_verdict = liveness::check_converged(&world.servers, leader, &world.left_broken);
             last_verdict.is_ok() && world.workload.is_idle()

@@ -50,6 +50,14 @@ impl World {
         self.servers[node].is_apply_paused = false;
         self.schedule_apply(node);
         self.drive_repair(node, |repair, effects| repair.rebuilt(result.map_err(Into::into), effects));
+        // Only a verdict between two attempts ends a quarantine. A real leader waits for the digest of a paused server,
+        // so its verdict arrives then. Here the pause between attempts is shorter than a tick.
+        if result.is_err()
+            && !self.is_injecting_faults()
+            && let Some(leader) = liveness::established_leader(&self.servers)
+        {
+            self.verify_as_operator(leader);
+        }
     }
 
     /// Takes one step. Returns whether it was the last, or what it still waits for.

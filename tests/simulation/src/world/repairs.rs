@@ -296,10 +296,30 @@ impl World {
         Some(result)
     }
 
-    /// Checks that every quarantine ends and the members reach one state. Where no majority decides, the operator keeps
-    /// the leader's.
+    /// Requests a verification, and keeps the leader's state if no majority decides.
+    pub(super) fn verify_as_operator(&mut self, leader: usize) {
+        let is_undecided = match self.verify(leader, None) {
+            Some(Verdict::NoMajority | Verdict::DifferIncomplete) => true,
+            Some(Verdict::Incomplete) => self.working_members(leader).any(|it| self.has_lost_its_sources(it)),
+            _ => false,
+        };
+        if is_undecided {
+            let id = self.servers[leader].id().clone();
+            self.verify(leader, Some(&id));
+        }
+    }
+
+    /// Whether the servers that a quarantined one must copy are all lost, or quarantined too.
+    fn has_lost_its_sources(&self, server: &SimServer) -> bool {
+        let Some(verdict) = &server.repair_record.diverged else { return false };
+        let mut sources = verdict.sources.iter().filter_map(|id| self.node_of(id));
+        sources.all(|node| self.left_broken.contains(&node) || self.servers[node].is_quarantined)
+    }
+
+    /// Checks that every quarantine ends and the members reach one state.
     pub(super) fn check_replicas_agree(&mut self, limit: Duration) {
-        let deadline = self.now + limit;
+        let mut deadline = self.now + limit;
+        let mut has_operator_acted = false;
         while self.options.self_repair && self.failure.is_none() {
             if let Some(leader) = liveness::established_leader(&self.servers) {
                 let own = &self.servers[leader];
@@ -311,12 +331,12 @@ impl World {
                 if self.working_members(leader).all(agrees) {
                     return;
                 }
-                let id = own.id().clone();
-                if matches!(self.verify(leader, None), Some(Verdict::NoMajority | Verdict::DifferIncomplete))
-                {
-                    self.verify(leader, Some(&id));
-                }
+                self.verify_as_operator(leader);
                 self.barrier(leader);
+            }
+            if self.now > deadline && !has_operator_acted && self.end_dead_end() {
+                has_operator_acted = true;
+                deadline = self.now + limit;
             }
             if self.now > deadline {
                 let state = |it: &SimServer| (it.is_up(), it.is_quarantined, it.state_machine.divergence);
