@@ -118,7 +118,7 @@ fn quoted_len(rest: &[u8], quote: u8) -> usize {
 }
 
 fn without_test_modules(code: &str) -> String {
-    let mut out = code.to_owned();
+    let mut out = code.replace("#[cfg(all(test,", "#[cfg(test)]   ");
     let mut from = 0;
     while let Some(found) = out[from..].find("#[cfg(test)]") {
         let start = from + found;
@@ -166,4 +166,5 @@ fn literals_comments_and_unit_tests_are_not_code() {
     assert_eq!(code.matches('{').count(), 2, "{code}");
     assert!(code.contains("fn c()") && !code.contains("fn b()"));
     assert_eq!(code.lines().count(), text.lines().count());
+    assert_eq!(without_test_modules("#[cfg(all(test, unix))]\nmod tests { }").trim(), "");
 }
