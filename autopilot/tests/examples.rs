@@ -8,7 +8,8 @@ const DEADLINE: Duration = Duration::from_secs(300);
 
 fn run(example: &str) {
     let test = std::env::current_exe().expect("the path of the test binary");
-    let path = test.parent().expect("its directory").with_file_name("examples").join(example);
+    let profile = test.ancestors().find(|dir| dir.join("examples").is_dir()).expect("target/<profile>");
+    let path = profile.join("examples").join(example);
     let mut child = Command::new(&path)
         .stdout(std::process::Stdio::null())
         .spawn()

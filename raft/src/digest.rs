@@ -105,7 +105,6 @@ fn of_members<'a>(
 }
 
 /// Hashes the bytes of a snapshot. Use it only if equal states are written as equal bytes, which rules out a `HashMap`.
-#[must_use]
 pub fn of_snapshot(writer: SnapshotWriter) -> Digester {
     struct Hasher(crc64fast::Digest);
 
@@ -127,7 +126,6 @@ pub fn of_snapshot(writer: SnapshotWriter) -> Digester {
 }
 
 /// Extends a digest with the state of a wrapper, which must be encoded alike on all servers.
-#[must_use]
 pub fn with_bytes(inner: Digester, bytes: Vec<u8>) -> Digester {
     of_snapshot(Box::new(move |out| {
         out.write_all(&bytes).and_then(|()| out.write_all(&inner()?.to_le_bytes()))

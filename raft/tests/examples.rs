@@ -10,10 +10,9 @@ use std::time::Duration;
 use crate::support::restartable_address;
 
 fn example(name: &str) -> Command {
-    let mut path = std::env::current_exe().unwrap();
-    path.pop();
-    path.set_file_name("examples");
-    path.push(format!("{name}{}", std::env::consts::EXE_SUFFIX));
+    let test = std::env::current_exe().unwrap();
+    let profile = test.ancestors().find(|dir| dir.join("examples").is_dir()).expect("target/<profile>");
+    let path = profile.join("examples").join(format!("{name}{}", std::env::consts::EXE_SUFFIX));
     assert!(path.exists(), "`cargo test` without --test builds {}", path.display());
     Command::new(path)
 }

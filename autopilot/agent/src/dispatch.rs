@@ -77,7 +77,6 @@ enum Command {
 }
 
 /// Runs the `autopilot` command line with the arguments of this process.
-#[must_use]
 pub fn command_line() -> ExitCode {
     // Consul's flag spelling is accepted.
     let args = process::go_flags(std::env::args_os(), &mut CommandLine::command());

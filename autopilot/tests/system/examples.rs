@@ -75,7 +75,8 @@ impl Processes {
 
     fn start(&mut self, server: u16) {
         let test = std::env::current_exe().unwrap();
-        let path = test.parent().unwrap().with_file_name("examples").join("follow_leadership");
+        let profile = test.ancestors().find(|dir| dir.join("examples").is_dir()).expect("target/<profile>");
+        let path = profile.join("examples").join("follow_leadership");
         let (id, mut command) = (format!("n{server}"), Command::new(path));
         command.args([&id, &self.address(server)]).arg(self.directory.path().join(&id));
         command.args(VOTERS.map(|voter| format!("n{voter}={}", self.address(voter))));

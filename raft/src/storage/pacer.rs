@@ -38,7 +38,11 @@ impl LogWrites {
     /// Waits for the writes that are running now, for as long as `pause` returns true.
     fn wait(&self, mut pause: impl FnMut() -> bool) {
         let started = self.started.load(Relaxed);
-        while self.finished.load(Relaxed) < started && pause() {}
+        while self.finished.load(Relaxed) < started {
+            if !pause() {
+                return;
+            }
+        }
     }
 }
 

@@ -48,8 +48,7 @@ pub fn binary() -> &'static Path {
             return path.into();
         }
         let test = std::env::current_exe().expect("the path of this test");
-        // target/<profile>/deps/<test>
-        let dir = test.ancestors().nth(2).expect("a test binary in target/<profile>/deps");
+        let dir = test.ancestors().find(|dir| dir.join("examples").is_dir()).expect("target/<profile>");
         let mut build = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
         // Selecting examples too makes cargo reuse the artifacts of `cargo test`.
         build.args(["build", "--quiet", "--workspace", "--bin", "autopilot", "--example", "growth"]);

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use raft::{Digester, SnapshotWriter};
 
 use super::on_disk::rows;
@@ -106,7 +106,11 @@ impl<S: Replicated> Store for MemoryStore<S> {
 
     fn write<T>(&mut self, batch: impl FnOnce(&mut S) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state.write();
-        batch(&mut state).inspect(|_| self.progress.end_full_recording(|| codec::encode(&*state)))
+        let result =
+            batch(&mut state).inspect(|_| self.progress.end_full_recording(|| codec::encode(&*state)));
+        // Otherwise the next batch could take the lock before a waiting read, for as long as there is a backlog.
+        RwLockWriteGuard::unlock_fair(state);
+        result
     }
 
     fn apply(state: &mut S, command: S::Command, context: &Context) -> io::Result<S::Response> {
@@ -147,5 +151,37 @@ impl<S: Replicated> Store for MemoryStore<S> {
         self.capture(|state| {
             state.digest().map_or_else(|| codec::replica_digest(state).map_err(io::Error::other), Ok)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::tests::Counter;
+
+    #[test]
+    fn reads_are_served_between_the_batches_of_a_backlog() {
+        const BACKLOG: u64 = 2000;
+        let state = Arc::new(RwLock::new(Counter::default()));
+        let mut store = MemoryStore::new(Arc::clone(&state), Arc::default(), Path::new("unused"));
+        let reader = thread::spawn(move || {
+            for _ in 0..100 {
+                // Lets the next batch begin.
+                thread::sleep(Duration::from_micros(100));
+                drop(state.read());
+            }
+        });
+        let mut applied = 0;
+        while applied < BACKLOG && !reader.is_finished() {
+            let slow_batch = |counter: &mut Counter| {
+                thread::sleep(Duration::from_millis(2));
+                Ok(counter.apply(1))
+            };
+            applied = store.write(slow_batch).unwrap();
+        }
+        assert!(applied < BACKLOG, "the reads waited for the whole backlog");
     }
 }

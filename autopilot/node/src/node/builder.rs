@@ -442,7 +442,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
         let node = Node { server: Arc::new(server), proposer, state, encoder, fence: None };
         // The agent's handlers do not block, so they need not change threads.
         let runtime =
-            Some(&node.server.runtimes.application).filter(|_| !node.application().is_builtin_kv_store());
+            (!node.application().is_builtin_kv_store()).then_some(&node.server.runtimes.application);
         let app_endpoints = endpoints.into_iter().flat_map(|endpoints| endpoints(node.clone()));
         all_endpoints.extend(
             app_endpoints.map(|endpoint| runtime.cloned().into_iter().fold(endpoint, Endpoint::on_runtime)),

@@ -55,8 +55,8 @@ fn readmitting_stopped_server_advises_starting_it() {
     let url = cluster.agents[cluster.leader()].url("/v1/operator/raft/peer?id=n4");
     wait_for("the removal", || request("DELETE", &url, b"").and_then(live_tests::http::Response::ok));
     cluster.agents[extra].kill();
-    for server in 0..3 {
-        cluster.agents[server].kill();
+    for agent in &mut cluster.agents[..3] {
+        agent.kill();
     }
     for server in 0..3 {
         cluster.restart(server);

@@ -21,7 +21,7 @@ pub(super) fn compete(workload: &Workload, client: usize) {
     let settings: [&str; CLIENTS] =
         ["{}", r#"{"NodeChecks": [], "Behavior": "delete"}"#, r#"{"Node": "web", "TTL": "24h"}"#];
     Session { workload, client, number: 0 }.repeat("session/create", settings[client]);
-    for number in 1_u64.. {
+    for number in 1..u64::MAX {
         Session { workload, client, number }.run();
     }
 }

@@ -12,7 +12,7 @@ pub(crate) const SET_PREFIX: &str = "set/";
 
 /// Writes new keys, so that every lost write stays visible.
 pub(super) fn add_to_set(workload: &Workload, server: usize) {
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         workload.think();
         let key = format!("{SET_PREFIX}n{}/{number}", server + 1);
         // Some values exceed a packet and a disk block.

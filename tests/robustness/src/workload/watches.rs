@@ -29,7 +29,7 @@ pub(super) fn run(workload: &Workload, server: usize) {
     let waiting = Mutex::default();
     std::thread::scope(|scope| {
         scope.spawn(|| watch(workload, server, &query, &waiting));
-        for value in 0_u64.. {
+        for value in 0..u64::MAX {
             wait_until_current(workload, server, &query, &waiting);
             workload.think();
             let through = rand::random_range(0..workload.shape.servers());

@@ -115,7 +115,7 @@ impl Operator {
         let broken = self.fault.and_then(|(node, fault)| match fault {
             Fault::SlowDisk => None,
             // Of two voters that cannot reach each other, only one is sure to be of use in an election.
-            Fault::BrokenLink(other) => Some(node).filter(|_| self.world.is_voter(other)),
+            Fault::BrokenLink(other) => self.world.is_voter(other).then_some(node),
             _ => Some(node),
         });
         let servers = self.world.servers.iter().enumerate();

@@ -51,7 +51,7 @@ impl World {
         }
         let index = core.configuration_index();
         // Half of the requests are conditional on the current configuration index.
-        let expected = Some(index).filter(|_| random.random_range(0..2) == 0);
+        let expected = (random.random_range(0..2) == 0).then_some(index);
         let input = |request| Input::ChangeMembership { request, changes, expected };
         self.submit(node, ClientRequest::Change, input);
         let is_joint = self.servers[node].core.as_ref().is_some_and(|core| core.configuration().is_joint());

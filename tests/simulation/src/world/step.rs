@@ -63,7 +63,7 @@ impl World {
             self.enter_regions(node, coverage_before, &input_copy, &effects);
         }
         let spec_verdict =
-            self.check_specification(node, Some(&input_copy).filter(|_| !self.input_is_foreign), &effects);
+            self.check_specification(node, (!self.input_is_foreign).then_some(&input_copy), &effects);
         let may_be_full = effects.iter().any(|effect| {
             matches!(
                 effect,

@@ -172,7 +172,7 @@ impl LeaderClient {
         // Raft knows this leader even if gossip does not list it, so fall back to its saved address.
         let last_known = || {
             let http = self.members.last_known_http(peer.id.as_str(), peer.address.as_str())?;
-            Some(Peer { id: Some(peer.id.to_string()), http }).filter(|_| http != self.own_http)
+            (http != self.own_http).then(|| Peer { id: Some(peer.id.to_string()), http })
         };
         let known = from_gossip.or_else(last_known);
         if known.is_none() {

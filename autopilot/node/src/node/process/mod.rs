@@ -94,7 +94,6 @@ impl<S: Send + Sync + 'static> Builder<S> {
     ///
     /// # Panics
     /// Inside an async runtime. Use [`Args::setup`], [`Builder::start`] and [`Node::run_until`] there.
-    #[must_use]
     pub fn run(mut self, args: &Args) -> ExitCode {
         let setup = args
             .setup_overriding(self.spec.setup.layers())
@@ -124,7 +123,6 @@ impl<S: Send + Sync + 'static> Builder<S> {
 
     /// Like [`Builder::run`], for a program that has no flags of its own. Exits after `--help`, `--version` or a usage
     /// error.
-    #[must_use]
     pub fn main(self) -> ExitCode {
         let Application { name, version, .. } = self.spec.application.clone();
         let command = with_environment(Args::augment_args(Command::new(name.clone())));

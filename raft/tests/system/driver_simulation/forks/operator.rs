@@ -51,7 +51,8 @@ impl World {
             }
             Drill::Careless => {
                 self.truth.has_recovered = true;
-                self.truth.unknown_copies.extend(Some(recover_alone(&copy)).filter(|_| !self.knows_drill));
+                let recovered = recover_alone(&copy);
+                self.truth.unknown_copies.extend((!self.knows_drill).then_some(recovered));
                 self.count(original, "copy recovered");
             }
         }
