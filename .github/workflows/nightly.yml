@@ -38,5 +38,9 @@ jobs:
           go-version: stable
       # .ci/nightly installs the tools that Debian lacks from conda-forge.
       - uses: mamba-org/setup-micromamba@v3
+        with:
+          environment-name: compilers
+          create-args: gcc=16 python=3.15
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/compilers/bin" >>"$GITHUB_PATH"
       # As root, because the robustness search creates namespaces and mounts.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/nightly ${{ matrix.job }}

@@ -1,5 +1,5 @@
 # /// script
-# requires-python = ">=3.11"
+# requires-python = ">=3.15"
 # dependencies = ["matplotlib==3.11.2"]
 # ///
 """Plots failover and throughput from the Markdown tables that `run` prints and performance.md holds."""

@@ -20,7 +20,7 @@ MEMORY_PROGRAMS = {"ours", "openraft09", "openraft10"}
 ELSEWHERE = {"autopilot": (PROJECT, {"autopilot-agent"}), "hiqlite-service": (SOURCES / "hiqlite", {"hiqlite-service"})}
 INSTALL_HINTS = {
     "cargo": "install Rust",
-    "go": "install Go 1.24 or later",
+    "go": "install Go 1.27",
 }
 
 

@@ -48,7 +48,7 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
             comparison = [*throughput, hashicorp.rate(), default.p99(), hashicorp.p99()]
             rows.append([log, f"{clients:,}", *comparison, errors(default, inline, hashicorp)])
     caption = (
-        f"Commits per second against hashicorp/raft 1.7.2 with raft-wal: {method(rounds, seconds)}. Each client "
+        f"Commits per second against hashicorp/raft 1.8.0 with raft-wal: {method(rounds, seconds)}. Each client "
         "proposes sequentially in the leader's process, to a no-op state machine. Errors are default / inline / theirs."
     )
     header = ["log", "clients", "default", "ratio", "inline", "ratio", "hashicorp/raft", "p99", "their p99", "errors"]

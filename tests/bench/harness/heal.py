@@ -3,7 +3,7 @@
 import random
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from statistics import median
@@ -75,7 +75,7 @@ def run_batch(programs: Programs, roles: list[str], times: dict[str, list[float]
     """Lets several clusters stabilize in parallel, then kills a voter in one cluster at a time."""
 
     @contextmanager
-    def dropped_on_failure(trial: Trial) -> Iterator[None]:
+    def dropped_on_failure(trial: Trial) -> Generator[None]:
         try:
             yield
         except BenchError as error:

@@ -9,10 +9,8 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
-T = TypeVar("T")
-Command = Sequence[object]
+type Command = Sequence[object]
 
 PROJECT = Path(__file__).resolve().parents[3]
 BENCH_DIR = Path(os.environ.get("BENCH_DIR") or PROJECT / "target/bench").resolve()
@@ -59,7 +57,7 @@ class Servers:
         self.directory = Path(tempfile.mkdtemp(prefix="data-", dir=BENCH_DIR))
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
-    def __enter__(self) -> "Servers":
+    def __enter__(self) -> Servers:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -88,7 +86,7 @@ class Servers:
         with self.running.pop(server) as process:
             process.kill()
 
-    def wait_for(self, what: str, poll: Callable[[], T | None], timeout: float = 60, interval: float = 0.05) -> T:
+    def wait_for[T](self, what: str, poll: Callable[[], T | None], timeout: float = 60, interval: float = 0.05) -> T:
         """Returns the first result of `poll` that is neither None nor False. Fails if a server exits."""
         deadline = time.monotonic() + timeout
         while (result := poll()) is None or result is False:

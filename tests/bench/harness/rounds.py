@@ -21,7 +21,7 @@ class Result:
     last_error: str | None
 
     @staticmethod
-    def parse(line: str) -> "Result":
+    def parse(line: str) -> Result:
         return Result(**json.loads(line))
 
 
@@ -53,7 +53,7 @@ class Series:
         failed = self.rounds.count(None)
         return f"{requests:,}" + (f" (failed rounds: {failed})" if failed else "")
 
-    def ratio(self, baseline: "Series") -> str:
+    def ratio(self, baseline: Series) -> str:
         """Returns the median of the per-round throughput ratios."""
         ratios = [a.rate / b.rate for a, b in zip(self.rounds, baseline.rounds) if a and b and b.rate]
         return f"{median(ratios):.2f}" if ratios else MISSING

@@ -30,9 +30,7 @@ func measure(clients int, seconds float64, request func() error) result {
 	)
 	latencies := make([][]time.Duration, clients)
 	for client := range clients {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			for sent := time.Now(); sent.Before(end); sent = time.Now() {
 				if err := request(); err != nil {
 					errorLock.Lock()
@@ -44,7 +42,7 @@ func measure(clients int, seconds float64, request func() error) result {
 					latencies[client] = append(latencies[client], time.Since(sent))
 				}
 			}
-		}()
+		})
 	}
 	running.Wait()
 	if all := slices.Concat(latencies...); len(all) > 0 {

@@ -20,9 +20,9 @@ static const struct faults none;
 static const volatile struct faults *faults = &none;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
-__attribute__((constructor)) static void map_faults(void) {
+[[gnu::constructor]] static void map_faults() {
     int fd = open(getenv("SYSCALL_FAULTS"), O_RDONLY);
-    void *mapping = mmap(NULL, sizeof none, PROT_READ, MAP_SHARED, fd, 0);
+    void *mapping = mmap(nullptr, sizeof none, PROT_READ, MAP_SHARED, fd, 0);
     if (mapping == MAP_FAILED) abort();
     close(fd);
     faults = mapping;
@@ -30,20 +30,20 @@ __attribute__((constructor)) static void map_faults(void) {
 }
 
 /* Sockets and the server's log keep working. */
-static int fails(int fd) {
+static bool fails(int fd) {
     struct stat file;
-    if (!faults->io_errors || fd <= STDERR_FILENO || fstat(fd, &file) != 0) return 0;
+    if (!faults->io_errors || fd <= STDERR_FILENO || fstat(fd, &file) != 0) return false;
     /* An eventfd can have the mode of a regular file, but its file system has no blocks. */
     struct statfs system;
-    if (fstatfs(fd, &system) != 0 || system.f_blocks == 0) return 0;
-    if (!S_ISREG(file.st_mode) && !S_ISDIR(file.st_mode)) return 0;
+    if (fstatfs(fd, &system) != 0 || system.f_blocks == 0) return false;
+    if (!S_ISREG(file.st_mode) && !S_ISDIR(file.st_mode)) return false;
     errno = EIO;
-    return 1;
+    return true;
 }
 
 static int sync_with(long call, int fd) {
-    const struct timespec step = {.tv_nsec = 50 * 1000 * 1000};
-    for (int64_t waited = 0; waited < faults->sync_delay_ms; waited += 50) nanosleep(&step, NULL);
+    const struct timespec step = {.tv_nsec = 50'000'000};
+    for (int64_t waited = 0; waited < faults->sync_delay_ms; waited += 50) nanosleep(&step, nullptr);
     return fails(fd) ? -1 : syscall(call, fd);
 }
 

@@ -34,7 +34,12 @@ impl Syscalls {
         let (source, library) = (dir.join("syscalls.c"), dir.join("syscalls.so"));
         if !library.exists() {
             fs::write(&source, include_str!("syscalls.c"))?;
-            run_tool(Command::new("cc").arg(source).args(["-shared", "-fPIC", "-ldl", "-o"]).arg(&library))?;
+            run_tool(
+                Command::new("cc")
+                    .arg(source)
+                    .args(["-std=c23", "-shared", "-fPIC", "-ldl", "-o"])
+                    .arg(&library),
+            )?;
         }
         let syscalls = Self { library, control: dir.join(format!("{name}.syscalls")) };
         syscalls.set(SyscallFaults::default())?;

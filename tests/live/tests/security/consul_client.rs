@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::Credentials;
 
-const CLIENT: &str = "py-consul==1.8.0";
+const CLIENT: &str = "py-consul==1.9.0";
 
 /// Creates a virtual environment with the client, and returns its Python.
 fn python(dir: &Path) -> Result<PathBuf, String> {

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use super::clients::expect_success;
 use super::kv_entry;
 
-const PACKAGES: [&str; 3] = ["patroni[consul]==4.1.5", "py-consul==1.8.0", "psycopg2-binary==2.9.13"];
+const PACKAGES: [&str; 3] = ["patroni[consul]==4.1.6", "py-consul==1.9.0", "psycopg2-binary==2.9.13"];
 /// Patroni's smallest `ttl`.
 const TTL: Duration = Duration::from_secs(20);
 const LEADER_KEY: &str = "service/pg/leader";
