@@ -52,6 +52,8 @@ fn start_as_container(package_dir: &Path, root: &Path) {
         fs::create_dir_all(copy.parent().expect("a directory")).expect("a directory");
         fs::copy(library, copy).expect("failed to copy the file");
     }
+    // A compiler may have brought libraries that are outside the default directories.
+    fs::copy("/etc/ld.so.cache", root.join("etc/ld.so.cache")).expect("failed to copy the file");
     let users = fs::read_to_string(root.join("etc/passwd")).expect("users");
     let user =
         users.lines().find_map(|line| line.strip_prefix(instruction("USER "))).expect("the package's user");
