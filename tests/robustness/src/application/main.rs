@@ -115,6 +115,7 @@ async fn hold_view(Extract(server): Extract<Server>) -> Result<&'static str, Err
 }
 
 fn main() -> ExitCode {
+    mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
     match std::env::var("DATABASE").as_deref() {
         Ok("redb") => Node::durable_builder("durable", durable::Store::open)
             .routes(|node| Server::Durable(node).routes())
