@@ -4,6 +4,7 @@ mod auto_scaling;
 mod backups;
 mod deployment;
 mod helm;
+mod memory;
 mod package;
 mod preview;
 mod rolling_restart;

@@ -115,7 +115,15 @@ async fn hold_view(Extract(server): Extract<Server>) -> Result<&'static str, Err
 }
 
 fn main() -> ExitCode {
+    // As the manual advises.
     mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
+    std::thread::spawn(|| {
+        loop {
+            std::thread::park_timeout(Duration::from_secs(1));
+            mimalloc::collect(false);
+        }
+    });
     match std::env::var("DATABASE").as_deref() {
         Ok("redb") => Node::durable_builder("durable", durable::Store::open)
             .routes(|node| Server::Durable(node).routes())
