@@ -35,8 +35,7 @@ struct Cluster {
 impl Cluster {
     async fn bootstrap(options: &Options) -> Result<Self, Error> {
         let (voters, standbys): (usize, usize) = (options.require("voters"), options.require("standbys"));
-        let mut config = autopilot::Config::default();
-        config.min_quorum = options.require("min-quorum");
+        let config = autopilot::Config { min_quorum: options.require("min-quorum"), ..Default::default() };
         let mut cluster = Self {
             config,
             target: (standbys > 0).then_some(voters),
