@@ -189,6 +189,8 @@ pub struct SimServer {
     pub applying_since: Time,
     /// How many snapshots are being restored.
     pub restoring: u32,
+    /// When the last of those restores ends.
+    pub restoring_until: Time,
     /// Whether a snapshot is being written.
     pub snapshotting: bool,
     /// The backup that is being stored, or deleted after a failed restore.
@@ -261,6 +263,7 @@ impl SimServer {
             apply_stalled_until: Time::ZERO,
             applying_since: Time::ZERO,
             restoring: 0,
+            restoring_until: Time::ZERO,
             snapshotting: false,
             pending_restore: None,
             received: BTreeMap::new(),
@@ -320,6 +323,7 @@ impl SimServer {
         self.applying = false;
         self.snapshotting = false;
         self.restoring = 0;
+        self.restoring_until = Time::ZERO;
         self.pending_restore = None;
         self.next_wake = None;
         self.paused_until = Time::ZERO;

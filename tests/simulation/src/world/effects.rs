@@ -485,6 +485,10 @@ impl World {
             latency += self.options.request_timeout * 3;
             self.record_coverage("restores that are slower than a request's timeout");
         }
+        // The driver runs one restore at a time, so they end in order.
+        let server = &mut self.servers[node];
+        server.restoring_until = server.restoring_until.max(self.now + latency);
+        let latency = server.restoring_until.since(self.now);
         self.schedule(latency, Event::Restored { node, generation, index });
     }
 

@@ -332,7 +332,10 @@ impl World {
                     return;
                 }
                 self.verify_as_operator(leader);
-                self.barrier(leader);
+                // One barrier for each tick would be more than a slow cluster can commit.
+                if self.core(leader).commit_index() == self.core(leader).last().index {
+                    self.barrier(leader);
+                }
             }
             if self.now > deadline && !has_operator_acted && self.end_dead_end() {
                 has_operator_acted = true;
