@@ -171,9 +171,11 @@ impl Wake {
         if voter.contact() != Contact::Late {
             return None;
         }
-        // By then the second sample has been taken, and the settings ask for more.
+        // By then the second sample has been taken, and the settings ask for more. Not every update takes a sample.
         let now = latest.state.at;
-        if self.silence(voter, now) >= self.down_after() + self.update_interval / 2 {
+        let sampled_at = latest.history.servers.get(&voter.id)?.sampled_at?;
+        let silence_at_sample = self.silence(voter, now).saturating_sub(now.since(sampled_at));
+        if silence_at_sample >= self.down_after() + self.update_interval / 2 {
             return None;
         }
         Some(self.next_sample(latest, voter)?.max(self.down_at(voter, now)))

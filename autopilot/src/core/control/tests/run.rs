@@ -57,6 +57,12 @@ fn extra_update_comes_when_a_doubt_or_a_wait_ends() {
         let situation = cluster(3, 1).failed("n4").healthy_for("n4", SECOND * seconds);
         situation.with(|it| it.memory.servers.get_mut(&id("n4")).unwrap().proven = false)
     };
+    let sampled = |situation: Situation, millis: u32| {
+        situation.with(|it| {
+            let history = it.memory.servers.get_mut(&id("n3")).unwrap();
+            (history.samples, history.sampled_at) = (1, Some(NOW - MS * millis));
+        })
+    };
     let cases = [
         (cluster(3, 1), None),
         (failed(cluster(3, 1), 500), Some(MS * 1_500)),
@@ -67,6 +73,8 @@ fn extra_update_comes_when_a_doubt_or_a_wait_ends() {
         // A suspect needs a second sample.
         (silent(cluster(3, 1), "n3", 2_999), Some(SECOND)),
         (silent(cluster(3, 1), "n3", 3_000), None),
+        // An update that is too early for that sample does not cancel it.
+        (sampled(silent(cluster(3, 1), "n3", 3_000), 200), Some(MS * 800)),
         (silent(cluster(3, 0), "n3", 2_999), None),
         (cluster(3, 1).healthy_for("n4", SECOND * 7), Some(SECOND * 3)),
         (joining(0), Some(MS * 100)),
