@@ -1,6 +1,7 @@
 //! Directory entries, and the changes to them that a crash may lose.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::path::PathBuf;
 
 /// What a directory entry points to. A file is identified by a number, like an inode.
@@ -40,10 +41,11 @@ impl NameChange {
 /// Applies a change to a table of directory entries.
 pub(super) fn apply_name(names: &mut BTreeMap<PathBuf, Node>, change: &NameChange) {
     if let Some(renamed_from) = &change.renamed_from {
-        // A directory's contents move with it.
+        // A directory's contents move with it. They sort directly after it.
         let inside: Vec<PathBuf> = names
-            .keys()
-            .filter(|path| path.starts_with(renamed_from) && *path != renamed_from)
+            .range::<PathBuf, _>((Bound::Excluded(renamed_from), Bound::Unbounded))
+            .map(|(path, _)| path)
+            .take_while(|path| path.starts_with(renamed_from))
             .cloned()
             .collect();
         for path in inside {
