@@ -29,6 +29,8 @@ pub struct CommittedLog {
     acknowledged_restores: BTreeSet<EntryId>,
     /// The committed histories in order, with the time at which each began.
     histories: Vec<(EntryId, Time)>,
+    /// The first configuration with a cluster id.
+    first_with_id: Option<Configuration>,
 }
 
 /// A committed entry and its history.
@@ -49,6 +51,7 @@ impl Default for CommittedLog {
             restores: BTreeMap::new(),
             acknowledged_restores: BTreeSet::new(),
             histories: vec![(EntryId::default(), Time::ZERO)],
+            first_with_id: None,
         }
     }
 }
@@ -77,6 +80,12 @@ impl CommittedLog {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// The first committed configuration with a cluster id.
+    #[must_use]
+    pub const fn first_with_id(&self) -> Option<&Configuration> {
+        self.first_with_id.as_ref()
     }
 
     /// Records the start of a restore, which would replace the history `before`.
@@ -149,6 +158,10 @@ impl CommittedLog {
                 None => {
                     self.append(Committed { id, history }, step.now)
                         .map_err(|message| format!("{} commits {id}, but {message}", core.me().id))?;
+                    let members = core.configuration_at(id.index).1;
+                    if self.first_with_id.is_none() && members.cluster().is_some() {
+                        self.first_with_id = Some(members.clone());
+                    }
                 }
             }
         }

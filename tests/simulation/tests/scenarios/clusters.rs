@@ -137,6 +137,51 @@ fn m16_leader_crashing_during_id_assignment_adopts_successor_id() {
     world.assert_converges();
 }
 
+/// A documented limit. The entries that assign the id and add the server reach only that server.
+#[test]
+fn server_with_abandoned_id_joins_only_after_wipe() {
+    let mut world = legacy_cluster(3, 1);
+    world.request_filter = Some(Box::new(|_, to, request| to == 3 || !assigns_cluster_id(request)));
+    world.wait_for("a leader generates an id", |world| (0..3).any(|node| id(world, node).is_some()));
+    let first = (0..3).find(|node| id(&world, *node).is_some()).expect("ensured by the preceding wait");
+    let peer = world.servers[3].peer.clone();
+    let addition = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
+    world.change_membership(first, addition.clone());
+    world.wait_for("the new server has the id", |world| id(world, 3).is_some());
+    world.crash(first);
+    world.run_for(seconds(3));
+    world.request_filter = None;
+    world.start(first);
+    let leader = world.leader();
+    world.wait_for("the next id is assigned", |world| id(world, leader).is_some());
+    let request = world.change_membership(leader, addition);
+    world.wait_for("the change commits", |world| change_completed(world, request));
+    world.run_for(seconds(3));
+    assert_ne!(id(&world, 3), id(&world, leader));
+    world.assert_converges();
+    assert_eq!(world.counter("servers emptied for a missed cluster id"), 1);
+}
+
+/// A documented limit. The others ignore the server's vote requests, and so never learn its term in time.
+#[test]
+fn unreached_initial_voter_with_short_timeout_needs_pre_vote() {
+    let config = raft::Config { pre_vote: false, election_timeout: seconds(2), ..raft::Config::default() };
+    let options = Options { distinct_cluster_ids: true, config: config.clone(), ..Options::fault_free(3, 0) };
+    let mut world = World::new(options);
+    world.request_filter = Some(Box::new(|from, to, _| from != 2 && to != 2));
+    let leader = world.leader();
+    commit(&mut world, leader, 3);
+    world.run_for(seconds(1));
+    let short = seconds(1) / 5;
+    world.reload_config(2, &raft::Config { election_timeout: short, ..config });
+    world.servers[2].election_timeout = short;
+    world.run_for(seconds(30));
+    world.crash(leader);
+    (world.servers[leader].permanently_down, world.servers[leader].replaced) = (true, true);
+    world.assert_converges();
+    assert_eq!(world.counter("servers restarted with pre-vote"), 1);
+}
+
 /// Right after bootstrap, a server with an old disk sends a request under the third member's name.
 #[test]
 fn m16_initial_voter_with_leader_keeps_acknowledged_entries() {
