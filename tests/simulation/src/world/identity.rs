@@ -190,12 +190,19 @@ impl World {
             return;
         }
         let members = core.configuration().clone();
+        // Until the leader has noticed the new disk, it would give a vote to the lost one.
+        let is_mistaken = |server: &&SimServer| {
+            let known = core.follower(server.id()).and_then(|follower| follower.incarnation);
+            known.is_some_and(|known| known != server.disk.hard_state.incarnation)
+        };
+        let mistaken: Vec<ServerId> =
+            self.servers.iter().filter(is_mistaken).map(|it| it.id().clone()).collect();
         let (mut readmitted, mut undetected) = (0, 0);
         for server in self.servers.iter_mut().filter(|server| server.lost_data && server.core.is_some()) {
             let incarnation = server.disk.hard_state.incarnation;
             let is_admitted = members.server(&server.peer.id).is_none_or(|member| match member.suffrage {
                 Suffrage::Voter => member.incarnation == incarnation,
-                Suffrage::Nonvoter => member.incarnation.is_bootstrap(),
+                Suffrage::Nonvoter => member.incarnation.is_bootstrap() && !mistaken.contains(&member.id),
             });
             let rolled_back = server.lost_disks.last().filter(|old| old.incarnation == incarnation);
             let is_caught_up = |old: &LostDisk| {
