@@ -1,7 +1,7 @@
 //! Scheduled backups continue, and the newest delivered one is kept.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::availability::latency_allowance;
 use crate::cluster::{BACKUP_INTERVAL, Cluster};
@@ -15,6 +15,22 @@ pub(crate) fn delivered(cluster: &Cluster) -> Vec<PathBuf> {
 /// Returns the time after which a healthy cluster must have delivered a backup. The manual says two intervals.
 pub(crate) fn deadline(cluster: &Cluster) -> Seconds {
     2.0 * BACKUP_INTERVAL + 20.0 + cluster.shape.state_mb as f64 + latency_allowance(cluster)
+}
+
+/// Whether `backup` was taken after `other`, in the same directory and cluster. A paused server delivers its backup late.
+fn is_newer(backup: &Path, other: &Path) -> bool {
+    /// Splits `PREFIX-TIME-INDEX.snap`.
+    fn parts(path: &Path) -> Option<(&str, &str, u64)> {
+        let (rest, index) = path.to_str()?.strip_suffix(".snap")?.rsplit_once('-')?;
+        let (prefix, time) = rest.rsplit_once('-')?;
+        Some((prefix, time, index.parse().ok()?))
+    }
+    let Some(((prefix, time, index), (other_prefix, other_time, other_index))) =
+        parts(backup).zip(parts(other))
+    else {
+        return false;
+    };
+    prefix == other_prefix && time >= other_time && index > other_index
 }
 
 #[derive(Default)]
@@ -47,12 +63,36 @@ impl Deliveries {
         if let Some(newest) = backups.last()
             && !newest.exists()
             && newest.parent().is_some_and(|dir| dir.exists())
+            && !backups.iter().any(|backup| is_newer(backup, newest) && backup.exists())
             && delivered(cluster) == backups
         {
             journal.violation(
                 "resources/backup-deleted",
                 format!("the newest delivered backup is gone: {}", newest.display()),
             );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_newer_by_time_and_index() {
+        let late = Path::new("d/app-c1-20270108T132707Z-999.snap");
+        for (backup, expected) in [
+            ("d/app-c1-20270108T132710Z-1803.snap", true),
+            ("d/app-c1-20270108T132707Z-1000.snap", true),
+            ("d/app-c1-20270108T132707Z-999.snap", false),
+            // From before a rollback.
+            ("d/app-c1-20270108T132600Z-1803.snap", false),
+            // From a server whose clock is ahead.
+            ("d/app-c1-20270108T142600Z-900.snap", false),
+            ("d/app-c2-20270108T132710Z-1803.snap", false),
+            ("e/app-c1-20270108T132710Z-1803.snap", false),
+        ] {
+            assert_eq!(is_newer(Path::new(backup), late), expected, "{backup}");
         }
     }
 }
