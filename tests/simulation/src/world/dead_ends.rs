@@ -70,8 +70,8 @@ impl World {
             && !core.configuration().voters().any(|voter| can_succeed(&voter.id))
     }
 
-    /// Whether a server was removed before the cluster had an id, and was added again by a leader that it does not know.
-    /// It cannot tell that leader from one of another cluster.
+    /// Whether a server has missed the entry that assigned the id, and does not know the leader. It cannot tell that
+    /// leader from one of another cluster, and only a candidate would learn the id from the members that it knows.
     fn has_missed_cluster_id(&self, node: usize) -> bool {
         let Some(leader) = liveness::established_leader(&self.servers) else { return false };
         let (core, leader) = (self.core(node), self.core(leader));
@@ -81,7 +81,7 @@ impl World {
             && leader.cluster().is_some()
             && leader.configuration().server(own).is_some()
             && known.server(&leader.me().id).is_none()
-            && known.server(own).is_none()
+            && !known.is_voter_as(own, core.incarnation())
             && indexes.any(|index| core.configuration_at(LogIndex(index)).1.server(own).is_some())
     }
 
