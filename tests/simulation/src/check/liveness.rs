@@ -38,6 +38,15 @@ pub fn phase_timeout(options: &Options, servers: &[SimServer]) -> Duration {
         + options.latency_profile.replication_latency_max() * ELECTION_LATENCY_FACTOR
 }
 
+/// How long the first election may take. Without pre-vote, a candidate with an outdated configuration can use up one
+/// term after another, unknown to the others. They win only when their random timeouts let them overtake it.
+#[must_use]
+pub fn election_phase_timeout(options: &Options, servers: &[SimServer]) -> Duration {
+    let has_pre_vote = |node| options.config.pre_vote != options.mixed_pre_vote.contains(&node);
+    let factor = if (0..servers.len()).all(has_pre_vote) { 1 } else { 4 };
+    phase_timeout(options, servers) * factor
+}
+
 /// How far the term may grow in a hundred election timeouts after convergence.
 const TERM_GROWTH_MAX: u64 = 3;
 /// How often the leader may change in that time.

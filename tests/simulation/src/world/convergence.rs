@@ -103,8 +103,10 @@ impl World {
     pub fn check_convergence(&mut self) {
         let limit = liveness::phase_timeout(&self.options, &self.servers);
         let began = self.now;
-        if !self.run_with_operator(limit, |world| liveness::established_leader(&world.servers).is_some()) {
-            return self.check("liveness", Err(format!("no leader within {limit:?} after the faults ended")));
+        let election = liveness::election_phase_timeout(&self.options, &self.servers);
+        if !self.run_with_operator(election, |world| liveness::established_leader(&world.servers).is_some()) {
+            return self
+                .check("liveness", Err(format!("no leader within {election:?} after the faults ended")));
         }
         self.record_max_time_since("ms until a leader after healing, at most", began);
         if self.options.autopilot.is_some() && self.options.seed % 4 == 2 {
