@@ -15,7 +15,8 @@
 //! * A cluster created by an older version has no id (raw id 0). The leader generates one (an *assigned* id) once
 //!   every member supports ids and has the leader's log. A member that is down during that commit learns the id from
 //!   another member, and a joining server learns it from the leader. If the leader joined in the meantime, the member
-//!   accepts it once another member has rejected a vote request and reported the same id.
+//!   accepts it once another member has rejected a vote request and reported the same id. A server that cannot campaign
+//!   ignores such a leader until it is wiped. So does one that is added again with an id that never committed.
 //! * hashicorp/raft stores no id. A configuration that it wrote inherits the id of the previous one. A server
 //!   that got its state from hashicorp/raft has the placeholder `ClusterId::UNKNOWN`. It learns the id from a leader,
 //!   or from a member that rejects it for having none.
