@@ -35,7 +35,7 @@ pub(crate) fn deficiency(cluster: &Cluster) -> Option<String> {
     }
     let voters = roles.voters().len();
     let is_whole = voters == roles.latest.voters.len()
-        && voters >= cluster.shape.voters
+        && (voters >= cluster.shape.voters || lacks_only_a_flapping_voter(cluster))
         && voters + roles.nonvoters().len() == cluster.servers.len();
     if !is_whole {
         return Some(format!("members are missing or lost; {}", roles.describe()));
@@ -55,6 +55,19 @@ pub(crate) fn deficiency(cluster: &Cluster) -> Option<String> {
         }
         Err(error) => Some(format!("its health is unknown: {error}")),
     }
+}
+
+/// Whether the one missing vote would add no tolerance, and a non-voter is flapping. Its promotion can then take minutes.
+fn lacks_only_a_flapping_voter(cluster: &Cluster) -> bool {
+    let wanted = cluster.shape.voters;
+    if !wanted.is_multiple_of(2) || cluster.roles.voters().len() + 1 != wanted {
+        return false;
+    }
+    cluster.roles.nonvoters().into_iter().any(|server| {
+        let path = format!("operator/autopilot/explain?server={}", cluster.servers[server].name);
+        let explained = cluster.workload.get(cluster.serving(), &path).unwrap_or_default();
+        explained[0]["Facts"].as_array().is_some_and(|facts| facts.iter().any(|it| it["Code"] == "flapping"))
+    })
 }
 
 /// Returns the checksum that all replicas have for a listing, or how they differ. The clients must be paused.
