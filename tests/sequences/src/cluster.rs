@@ -45,7 +45,6 @@ pub struct Statements {
 /// What the leader's autopilot tells its users.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    pub(crate) tolerance: usize,
     pub(crate) findings: Vec<Finding>,
     /// The overrides and the servers that are kept out, once the ledger is read.
     pub(crate) ledger: Option<(Overrides, BTreeSet<ServerId>)>,
@@ -104,6 +103,8 @@ pub trait Cluster: Sized {
     fn query(&mut self) -> Option<DryRunPlan>;
     /// Returns the leader and its configuration, according to Raft, once autopilot runs there.
     fn leader(&self) -> Option<(ServerId, Configuration)>;
+    /// Returns the failure tolerance that the leader reports, or 0. No time passes, so a zone can fail at once.
+    fn tolerance(&self) -> usize;
     /// Returns the default if there is no leader.
     fn report(&self) -> Report;
     /// Returns what the leader's latest round has decided, to explain a failure.

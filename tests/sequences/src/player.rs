@@ -485,7 +485,7 @@ impl<C: Cluster> Player<C> {
             if let Some(scaler) = &mut self.script.scaler {
                 scaler.observe(&self.script.judge);
             }
-            self.script.judge.stopped(&id, self.cluster.report().tolerance);
+            self.script.judge.stopped(&id, self.cluster.tolerance());
             self.script.healing.stopped(&id, self.cluster.now(), &self.script.judge);
             self.cluster.stop(&id);
         } else if is_flaky {

@@ -265,6 +265,10 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
         Some((raft.id().clone(), Configuration::new(raft.current_metrics().configuration.servers().to_vec())))
     }
 
+    fn tolerance(&self) -> usize {
+        self.leading().map_or(0, |(_, autopilot)| autopilot.state().failure_tolerance)
+    }
+
     fn report(&self) -> Report {
         let Some((_, autopilot)) = self.leading() else { return Report::default() };
         let ledger = async {
@@ -276,7 +280,6 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
         };
         let is_readable = self.shared.lock().ledger_readable_at <= self.instant();
         Report {
-            tolerance: autopilot.state().failure_tolerance,
             findings: autopilot.findings().to_vec(),
             ledger: is_readable.then(|| self.complete(ledger)).flatten(),
         }

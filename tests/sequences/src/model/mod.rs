@@ -157,6 +157,10 @@ impl Cluster for Model {
         Some((self.world.engine.leader.clone()?, self.world.engine.configuration.clone()))
     }
 
+    fn tolerance(&self) -> usize {
+        self.task.as_ref().map_or(0, Task::tolerance)
+    }
+
     fn report(&self) -> Report {
         self.task.as_ref().map(Task::report).unwrap_or_default()
     }

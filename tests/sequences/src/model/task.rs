@@ -241,10 +241,13 @@ impl Task {
         self.plan.decisions.clone()
     }
 
+    pub(super) fn tolerance(&self) -> usize {
+        self.state.failure_tolerance
+    }
+
     pub(super) fn report(&self) -> Report {
         let kept_out = self.run.memory.tombstones.values().filter(|it| !it.is_reversible());
         Report {
-            tolerance: self.state.failure_tolerance,
             findings: self.run.findings().to_vec(),
             ledger: self
                 .has_read_ledger

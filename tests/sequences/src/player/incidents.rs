@@ -78,7 +78,7 @@ impl<C: Cluster> Player<C> {
             let is_cut = !is_over && elapsed.as_millis() % LINK_PERIOD.as_millis() < LINK_DOWN.as_millis();
             if is_cut && self.script.judge.running.contains_key(&id) {
                 self.trace(|| format!("{id} is cut off"));
-                self.script.judge.cut_off(&id, self.cluster.report().tolerance);
+                self.script.judge.cut_off(&id, self.cluster.tolerance());
                 self.script.healing.cut_off(&id, now, &self.script.judge);
                 self.cluster.set_cut_off(&id, true);
             } else if !is_cut && !self.script.judge.running.contains_key(&id) {
