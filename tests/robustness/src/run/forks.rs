@@ -203,14 +203,8 @@ impl Executor {
         if !split_brain::both_take_writes(&self.cluster, a, b) {
             return Ok(());
         }
-        self.require("alarm", "split-brain/no-alarm", RECOVERY, |run| {
-            for server in [a, b] {
-                let health = run.cluster.workload.request(server, "GET", "operator/autopilot/health", "");
-                if !health.is_ok_and(|it| it.body.contains("related-cluster")) {
-                    return Ok(Err(format!("{} raises no finding", run.cluster.names(&[server]))));
-                }
-            }
-            Ok(Ok(()))
+        self.require("alarm", split_brain::NO_ALARM, RECOVERY, |run| {
+            Ok(split_brain::both_raise_alarm(&run.cluster, a, b))
         })
     }
 

@@ -80,6 +80,19 @@ fn sqlite_survives_power_cuts_after_compactions_during_a_view() {
     run("sqlite", &json!({"program": "sqlite", "voters": 3}), &steps, None);
 }
 
+#[test]
+#[ignore = "needs Go and what the search needs"]
+fn original_that_clients_used_while_the_recovered_server_was_down_goes_on() {
+    let stop = || json!({"process": "stop"});
+    let steps = [
+        json!({"action": stop(), "on": "followers", "for_s": 15}),
+        json!({"after_s": 5, "action": {"operator": ["recover", "once"]}, "on": "other"}),
+        json!({"after_s": 4, "action": stop(), "on": "same", "for_s": 20}),
+    ];
+    let report = run("undecided", &json!({"voters": 3}), &steps, None);
+    assert!(report.count("checked/two-clusters") > 0, "{:?}", report.counts);
+}
+
 /// A generated plan accepts any refusal. Here the routine operations must also succeed.
 fn run_routine(sync_ms: u32, round_trip_ms: u32) {
     let cluster = json!({
