@@ -162,26 +162,25 @@ mod tests {
     use super::*;
     use crate::tests::Counter;
 
-    #[test]
-    fn reads_are_served_between_the_batches_of_a_backlog() {
-        const BACKLOG: u64 = 2000;
+    /// Begins a read during a batch that takes `duration`, and returns whether it precedes the next batch.
+    fn is_read_served_after_one_batch(duration: Duration) -> bool {
         let state = Arc::new(RwLock::new(Counter::default()));
         let mut store = MemoryStore::new(Arc::clone(&state), Arc::default(), Path::new("unused"));
-        let reader = thread::spawn(move || {
-            for _ in 0..100 {
-                // Lets the next batch begin.
-                thread::sleep(Duration::from_micros(100));
-                drop(state.read());
-            }
-        });
-        let mut applied = 0;
-        while applied < BACKLOG && !reader.is_finished() {
-            let slow_batch = |counter: &mut Counter| {
-                thread::sleep(Duration::from_millis(2));
-                Ok(counter.apply(1))
-            };
-            applied = store.write(slow_batch).unwrap();
-        }
-        assert!(applied < BACKLOG, "the reads waited for the whole backlog");
+        let slow_batch = |_: &mut Counter| {
+            let reader = thread::spawn(move || state.read().0);
+            thread::sleep(duration);
+            Ok(reader)
+        };
+        let reader = store.write(slow_batch).unwrap();
+        store.write(|counter| Ok(counter.apply(1))).unwrap();
+        reader.join().unwrap() == 0
+    }
+
+    #[test]
+    fn reads_are_served_between_the_batches_of_a_backlog() {
+        // A busy machine needs longer batches, until the read waits for the lock. One read can also win it by chance.
+        let mut durations = (0..12).map(|power| Duration::from_millis(1 << power));
+        let is_fair = durations.any(|duration| (0..20).all(|_| is_read_served_after_one_batch(duration)));
+        assert!(is_fair, "the next batch overtakes a waiting read");
     }
 }
