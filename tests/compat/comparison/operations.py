@@ -18,7 +18,7 @@ def inspect(player: Player) -> None:
     for path in ["health", "health?severity=quorum-at-risk", "state", "explain", "explain?server=n2", "plan?format=text",
                  "inputs?last=2"]:
         player.http(f"GET {AUTOPILOT}/{path}", exact=False)
-    for path in ["members", "self", "metrics", "autopilot/events?audit&index=0&wait=10ms"]:
+    for path in ["members", "self", "autopilot/events?audit&index=0&wait=10ms"]:
         player.http(f"GET /v1/agent/{path}", exact=False)
     for command in ["members", "operator raft list-peers", "operator raft verify", "info"] + [
         f"operator autopilot {it}" for it in ["get-config", "health", "state", "explain n2", "plan", "events --audit", "orders"]
@@ -62,6 +62,8 @@ def play(player: Player) -> None:
     player.http(f"PUT {AUTOPILOT}/prune?by=me&force")
     inspect(player)
     override(player)
+    # Before the overrides, the leader may have had no event to count.
+    player.http("GET /v1/agent/metrics", at=1, exact=False)
     player.http("PUT /v1/kv/a", b"saved")
     backups = [player.http(f"GET /v1/snapshot?{mode}", at=1, exact=False).body for mode in ("stale", "consistent")]
     player.http("PUT /v1/kv/a", b"later")
