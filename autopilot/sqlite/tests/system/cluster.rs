@@ -13,7 +13,7 @@ use autopilot_sqlite::rusqlite::Connection;
 use autopilot_sqlite::{Command, Node, builder, read, write_backup};
 
 use crate::support::{application, assert_error, query};
-use crate::{start, wait_for_note};
+use crate::{start, wait_for_migration, wait_for_note};
 
 const USERS: &str = "CREATE TABLE users (name)";
 application!(V1, USERS);
@@ -82,9 +82,8 @@ async fn rejected_migration_runs_at_one_index_once_the_data_is_fixed() {
     .await;
     assert_eq!(nodes[0].format(), 1);
     nodes[0].propose(&V2("DELETE FROM users WHERE rowid = 2".into())).await.unwrap().unwrap();
-    wait_until("the migration", async || {
+    wait_for_migration(nodes[0], async || {
         let insert = nodes[0].propose(&V2("INSERT INTO users VALUES (NULL)".into())).await;
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         insert.is_ok() && nodes[0].format() == 2
     })
     .await;
@@ -124,7 +123,7 @@ async fn migration_waits_for_disk_space() {
     node.propose(&V2("DELETE FROM users WHERE rowid = 2".into())).await.unwrap().unwrap();
     assert_eq!(node.format(), 1);
     fs::remove_file(padding).unwrap();
-    wait_until("the migration", async || node.format() == 2).await;
+    wait_for_migration(node, async || node.format() == 2).await;
     cluster.shutdown().await;
 }
 

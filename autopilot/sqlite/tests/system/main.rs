@@ -11,9 +11,10 @@ mod results;
 mod upgrades;
 
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use autopilot_node::testing::TestCluster;
-use autopilot_node::testing::support::{quick_elections, tolerate_load, wait_until};
+use autopilot_node::testing::support::{TIMEOUT, quick_elections, tolerate_load, wait_until};
 use autopilot_node::{Builder, Node};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -33,6 +34,16 @@ async fn wait_for_note<S>(node: &Node<S>, part: &str) {
     let has_note =
         async || node.health().await.is_ok_and(|it| it.notes.iter().any(|it| it.text.contains(part)));
     wait_until(part, has_note).await;
+}
+
+/// Like `wait_until`, for a migration that was rejected before. The next trial waits for a hundred times as long as
+/// the last one took, so a busy machine can delay it by minutes.
+async fn wait_for_migration<S>(node: &Node<S>, mut has_run: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + 15 * TIMEOUT;
+    while !has_run().await {
+        assert!(Instant::now() < deadline, "no migration: {:?}", node.health().await.map(|it| it.notes));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Sends a request such as `GET /readyz`, and returns the status and the body.

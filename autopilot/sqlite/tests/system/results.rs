@@ -7,7 +7,7 @@ use autopilot_sqlite::rusqlite::Connection;
 use autopilot_sqlite::{Command, Context, Node, builder, read};
 
 use crate::support::{application, assert_error, query};
-use crate::{http, save_backup, start, wait_for_note};
+use crate::{http, save_backup, start, wait_for_migration, wait_for_note};
 
 const PRICES: &str = "CREATE TABLE prices (price); INSERT INTO prices VALUES (5)";
 const TO_CENTS: &str = "UPDATE prices SET price = price * 100";
@@ -78,7 +78,7 @@ async fn servers_whose_files_reject_a_migration_copy_the_one_that_ran_it() {
         cluster.ready().await;
     }
     let nodes: [&Node<Second>; 3] = [0, 1, 2].map(|index| cluster.node_as(index));
-    wait_until("the migration", async || {
+    wait_for_migration(nodes[0], async || {
         for node in &nodes[1..] {
             let _ = node.raft().transfer_leadership(Some(nodes[0].id().clone())).await;
         }
