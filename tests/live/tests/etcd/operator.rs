@@ -109,6 +109,17 @@ fn rolling_restart_and_defrag_visit_members_in_turn() {
     let mut etcd = Etcd::with_three_voters();
     let (_watcher, address) = listen(&etcd, "--act");
     wait_for_cli(&address, "health", 0, "");
+    // On a busy machine, the first requests for a member's metrics time out, and no restart could be verified.
+    for member in 0..3 {
+        wait_for("the member's start time", || {
+            let status = get(&format!("http://{address}/v1/operator/autopilot/restart?server=n{member}"))?;
+            if status.status == 200 && status.json()["Generation"].is_u64() {
+                Ok(())
+            } else {
+                Err(status.body)
+            }
+        });
+    }
     let (mut run, mut restarted) = (RollingRestart::start(&address, RESTART_HOOK, &[]), Vec::new());
     while let Some(name) = run.next_server() {
         let member: usize = name[1..].parse().expect("a member's name");

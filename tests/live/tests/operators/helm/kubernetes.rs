@@ -18,9 +18,10 @@ use crate::operators::{expect_failure, expect_success};
 pub(super) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../autopilot/agent/package/helm");
 pub(super) const IMAGE: &str = "--set=image.repository=autopilot";
 pub(super) const SECURED: &str = "--set=tls.secretName=tls,gossip.secretName=gossip,tokens.secretName=tokens";
-/// Shortens the waits for promotions and removals.
-pub(super) const FAST_INTERVALS: &str =
-    "--set=extraArgs={--autopilot-server-stabilization-time=2s,--autopilot-reconcile-interval=1s}";
+/// As in the other tests, autopilot acts sooner than by default, and a slow server does not count as failed.
+pub(super) const TEST_TIMING: &str = "--set=extraArgs={--autopilot-server-stabilization-time=2s,\
+    --autopilot-reconcile-interval=1s,--autopilot-last-contact-threshold=2s,--raft-election-timeout=2s,\
+    --raft-heartbeat-interval=200ms}";
 /// The name of the release and of its objects.
 pub(super) const NAME: &str = "autopilot";
 

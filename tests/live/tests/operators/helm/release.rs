@@ -10,9 +10,7 @@ use live_tests::http::{Access, Response, request_with};
 use live_tests::wait_for;
 use serde_json::Value;
 
-use super::kubernetes::{
-    CHART, FAST_INTERVALS, IMAGE, Kubernetes, NAME, Process, SECURED, items, named, text,
-};
+use super::kubernetes::{CHART, IMAGE, Kubernetes, NAME, Process, SECURED, TEST_TIMING, items, named, text};
 use crate::operators::expect_success;
 
 /// An installed Helm release whose pods are processes.
@@ -42,16 +40,8 @@ impl<'a> Release<'a> {
         let addresses: Vec<String> =
             (1..=6).map(|host| format!("127.0.{network}.{}", subnet * 10 + host)).collect();
         let access = if secured { kubernetes.create_secrets(&addresses) } else { Access::default() };
-        let mut install = vec![
-            "install",
-            NAME,
-            CHART,
-            IMAGE,
-            FAST_INTERVALS,
-            "--create-namespace",
-            "--namespace",
-            namespace,
-        ];
+        let mut install =
+            vec!["install", NAME, CHART, IMAGE, TEST_TIMING, "--create-namespace", "--namespace", namespace];
         install.extend(secured.then_some(SECURED));
         let notes = kubernetes.helm(&install);
         assert_eq!(notes.contains("WARNING"), !secured, "{notes}");
@@ -165,7 +155,10 @@ impl<'a> Release<'a> {
                 let id = format!("{NAME}-{ordinal}");
                 servers.iter().any(|server| server["ID"] == id.as_str() && server["Voter"] == true)
             };
-            if servers.len() == self.pods.len() && self.pods.keys().all(votes) { Ok(()) } else { Err(body) }
+            if servers.len() == self.pods.len() && self.pods.keys().all(votes) {
+                return Ok(());
+            }
+            Err(format!("{body}\n{}", self.request(0, "GET", "/v1/operator/autopilot/explain", b"")?))
         });
     }
 
