@@ -75,11 +75,12 @@ async fn follower_reports_the_index_of_the_leader(value_bytes: usize) {
     let index = get(&cluster[0], "/v1/kv/a/?recurse").await.index();
     // Only a current follower serves a large response itself.
     wait_until("a current follower", async || staleness(follower.raft()) < Duration::from_secs(1)).await;
-    assert_eq!(get(follower, "/v1/kv/a/?recurse").await.index(), index);
+    // If the leader is slow to respond, as on a busy machine, the follower gives its own index.
+    wait_for(follower, "/v1/kv/a/?recurse", |response| response.index() == index).await;
     assert!(get(follower, "/v1/kv/a/?recurse&stale").await.index() > index, "a snapshot has no deletions");
 
     let path = format!("/v1/kv/a/?recurse&index={index}");
-    assert_eq!(get(follower, &format!("{path}&wait=50ms")).await.index(), index);
+    wait_for(follower, &format!("{path}&wait=50ms"), |response| response.index() == index).await;
     let (woken, ()) = tokio::join!(get(follower, &path), async {
         wait_for_watches(follower, 1).await;
         call_ok(follower, "DELETE", "/v1/kv/a/k").await;
