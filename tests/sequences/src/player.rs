@@ -371,7 +371,21 @@ impl<C: Cluster> Player<C> {
         for id in self.script.judge.removed.clone() {
             self.play(Event::Admit(NAMES[number(&id)]))?;
         }
-        if self.cluster.write() { Ok(()) } else { Err("no write commits: a quorum runs".to_owned()) }
+        self.check_write()
+    }
+
+    /// The last failover may have elected a drained server, which passes leadership on just as the write arrives.
+    fn check_write(&mut self) -> Verdict {
+        let leader = self.script.judge.leader.clone();
+        if self.cluster.write() {
+            return Ok(());
+        }
+        self.wait(seconds(2))?;
+        self.await_leader()?;
+        if self.script.judge.leader != leader && self.cluster.write() {
+            return Ok(());
+        }
+        Err("no write commits: a quorum runs".to_owned())
     }
 
     fn come_to_rest(&mut self) -> Verdict {

@@ -223,3 +223,16 @@ fn listed_stand_in_does_not_bypass_only_when_replaced() {
     ];
     play::<Model>(Setup { only_when_replaced: true, ..MinQuorum.into() }, &events);
 }
+
+#[test]
+fn write_commits_once_a_drained_leader_has_passed_leadership_on() {
+    let setup = Setup { min_quorum: 5, round_trip_millis: 100, ..Zones.into() };
+    play::<Servers>(setup, &[(AtOnce, Crash("n3")), (AtOnce, Drain("n1"))]);
+}
+
+#[test]
+fn leave_that_outlasts_its_call_succeeds_when_repeated() {
+    let events =
+        [(AtOnce, StandIn("n5")), (AtOnce, Join), (AtOnce, FlakyLink("n8")), (Settled, StandIn("n3"))];
+    play::<ThroughFollower>(FiveAndStandby, &events);
+}

@@ -51,19 +51,13 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
     pub(super) fn request_through_follower(&self, request: &Request) -> Option<Reply> {
         let follower = self.follower()?;
         let roles_before = self.roles();
-        let result = match request {
-            Request::AddServer { id, address } => {
-                let outcome = self.complete(follower.add_server(id.clone(), address.clone()));
-                outcome.map(|it| Response::Addition(Ok(it)))
-            }
-            Request::Admit { id, .. } => self.join(self.running.get(id)?, follower),
-            Request::RemoveDeadServers => {
-                self.complete(follower.remove_dead_servers()).map(Response::Cleanup)
-            }
-            Request::Leave(id) => self.complete(self.departing(id)?.leave()).map(Response::Leave),
-            Request::SafeToStop(id) => self.complete(self.departing(id)?.stop()).map(|()| approval(id)),
-            _ => return None,
-        };
+        // A departure probes the standbys one by one, and three silent ones outlast its call. A retry is safe.
+        let may_time_out =
+            matches!(request, Request::Leave(_) | Request::SafeToStop(_)) && self.silent_standbys() >= 3;
+        let mut result = self.call(request, follower)?;
+        if may_time_out && matches!(result, Err(ManagedError::OutcomeUnknown { .. })) {
+            result = self.call(request, follower)?;
+        }
         let has_shut_down = matches!(result, Ok(Response::Leave(_) | Response::Stop(_)));
         let result = result.map_err(|error| {
             let reason = format!("{error:?}");
@@ -83,6 +77,29 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
             }
         });
         Some(Reply { has_shut_down, ..Reply::new(result.map_err(Into::into)) })
+    }
+
+    fn call(&self, request: &Request, follower: &ManagedRaft) -> Option<Result<Response, ManagedError>> {
+        Some(match request {
+            Request::AddServer { id, address } => {
+                let outcome = self.complete(follower.add_server(id.clone(), address.clone()));
+                outcome.map(|it| Response::Addition(Ok(it)))
+            }
+            Request::Admit { id, .. } => self.join(self.running.get(id)?, follower),
+            Request::RemoveDeadServers => {
+                self.complete(follower.remove_dead_servers()).map(Response::Cleanup)
+            }
+            Request::Leave(id) => self.complete(self.departing(id)?.leave()).map(Response::Leave),
+            Request::SafeToStop(id) => self.complete(self.departing(id)?.stop()).map(|()| approval(id)),
+            _ => return None,
+        })
+    }
+
+    fn silent_standbys(&self) -> usize {
+        let Some((leader, _)) = self.leading() else { return 0 };
+        let members = leader.configuration().configuration;
+        let is_silent = |id: &ServerId| self.reachable().all(|it| it.raft().id() != id);
+        members.servers().iter().filter(|it| !members.is_voter(&it.id) && is_silent(&it.id)).count()
     }
 
     /// A server without data stops without asking, so only the direct request gets a promise for it.
