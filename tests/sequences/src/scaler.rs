@@ -225,7 +225,9 @@ impl Scaler {
                 && self.first_on_machine(later) == self.first_on_machine(id)
                 && !is_given_up
         };
-        let seems_to_run = self.ran_at.get(id).is_some_and(|at| judge.now < *at + DETECTION);
+        // No failure is detected without a quorum.
+        let seems_to_run =
+            self.ran_at.get(id).is_some_and(|at| judge.now < self.overwhelmed_at.max(*at) + DETECTION);
         // The cluster cannot know of a server before it has joined.
         let broken = if self.ran_at.keys().any(is_successor) {
             "the name or address of a later server was listed"

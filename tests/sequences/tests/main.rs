@@ -236,3 +236,16 @@ fn leave_that_outlasts_its_call_succeeds_when_repeated() {
         [(AtOnce, StandIn("n5")), (AtOnce, Join), (AtOnce, FlakyLink("n8")), (Settled, StandIn("n3"))];
     play::<ThroughFollower>(FiveAndStandby, &events);
 }
+
+#[test]
+fn surplus_standby_that_crashed_during_an_outage_may_be_listed() {
+    let events = [
+        (AtOnce, Scale(Stated, SameAddress)),
+        (AtOnce, SlowStop("n2")),
+        (Expired, LeaderChange),
+        (AtOnce, FlakyLink("n4")),
+        (AtOnce, Crash("n5")),
+        (AtOnce, Shrink),
+    ];
+    play::<Model>(Standby, &events);
+}
