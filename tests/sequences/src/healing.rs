@@ -17,9 +17,10 @@
 //!
 //! Where Raft refuses a swap, a replacement also waits for the hold of another voter. A server whose cordon or drain is in
 //! doubt need not vote. An election restarts the silence, and the stabilization of a standby that the ledger may not have
-//! confirmed, as after a quorum loss. It extends a pause, hold or window by the age of the ledger. A set is never due if it
-//! exceeds the target, falls below the floor or `min_quorum`, or has a drained voter. Nor is one that promotes a cordoned
-//! server or one that was listed under a stated size, or that raises the quorum while it keeps a voter that is down.
+//! confirmed, as after a quorum loss, or if it still voted at a recent election. It extends a pause, hold or window by the age
+//! of the ledger. A set is never due if it exceeds the target, falls below the floor or `min_quorum`, or has a drained voter.
+//! Nor is one that promotes a cordoned server or one that was listed under a stated size, or that raises the quorum while it
+//! keeps a voter that is down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,6 +80,8 @@ struct Record {
     is_owed_vote: bool,
     /// How many leaders were elected since it last started.
     elections: u32,
+    /// The last failover at which it was a voter. The new leader need not take over a voter's healthy time.
+    voted_at: Duration,
 }
 
 /// A promotion that raised the quorum beside a voter that is down.
@@ -322,6 +325,11 @@ impl Healing {
     }
 
     fn record_election(&mut self, judge: &Judge) {
+        if !self.earlier_elections.is_empty() {
+            for voter in self.configuration.voters() {
+                self.records.entry(voter.id.clone()).or_default().voted_at = judge.now;
+            }
+        }
         self.earlier_elections.push(self.elected_at);
         (self.leader, self.elected_at) = (Some(judge.leader.clone()), judge.now);
         if self.had_outage {
@@ -554,14 +562,15 @@ impl Healing {
         let flap_delay = FLAP_DELAY_MAX + LEDGER_AGE * record.elections.saturating_sub(1);
         let wait = if may_flap { flap_delay } else { STABILIZATION };
         // Each election before the ledger confirmed it has restarted the stabilization.
-        let mut stabilizing_from = healthy_from.max(self.recovered_at);
+        let restarted_at = self.recovered_at.max(record.voted_at);
+        let mut stabilizing_from = healthy_from.max(restarted_at);
         for elected_at in &self.earlier_elections {
             if *elected_at < stabilizing_from + STABILIZATION + LEDGER_AGE {
                 stabilizing_from = stabilizing_from.max(*elected_at);
             }
         }
         // A sequence begins when the ledger confirms the first members.
-        let is_confirmed = since.max(self.recovered_at).is_zero()
+        let is_confirmed = since.max(restarted_at).is_zero()
             || stabilizing_from + STABILIZATION + LEDGER_AGE <= self.elected_at;
         if is_confirmed && self.has_ledger {
             return healthy_from + wait;

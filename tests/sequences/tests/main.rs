@@ -249,3 +249,10 @@ fn surplus_standby_that_crashed_during_an_outage_may_be_listed() {
     ];
     play::<Model>(Standby, &events);
 }
+
+#[test]
+fn voter_that_is_demoted_between_two_failovers_stabilizes_again() {
+    let events =
+        [(AtOnce, LeaderChange), (AtOnce, Crash("n2")), (AtOnce, LowerTarget), (Brief, Absence("n1"))];
+    play::<Model>(Setup { round_trip_millis: 300, ..Five.into() }, &events);
+}
