@@ -13,6 +13,8 @@ use crate::setup::Shape;
 
 /// How long the reported tolerance may ignore a failure.
 pub(crate) const DETECTION: Duration = Duration::from_secs(6);
+/// How long the leader may still take a server that has returned for one that is down.
+const RETURN: Duration = Duration::from_secs(2);
 /// How long a standby must have been a running member to count as ready.
 const READY_AFTER: Duration = Duration::from_secs(10);
 
@@ -85,6 +87,12 @@ impl Judge {
 
     pub(crate) fn voters(&self) -> Vec<&str> {
         self.configuration.voters().map(|it| it.id.as_str()).collect()
+    }
+
+    pub(crate) fn has_returning_voter_besides(&self, id: &ServerId) -> bool {
+        let is_returning =
+            |other: &ServerId| self.running.get(other).is_some_and(|since| self.now < *since + RETURN);
+        self.configuration.voters().any(|it| it.id != *id && is_returning(&it.id))
     }
 
     /// Whether a quorum runs, now and after the approved stops.

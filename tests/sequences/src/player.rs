@@ -245,7 +245,8 @@ impl<C: Cluster> Player<C> {
                         .predecessors
                         .retain(|later, first| later.as_str() != name && first.as_str() != name);
                 }
-                let address = format!("{}-moved", self.script.addresses[&ServerId::from(name)]);
+                // Servers may have shared the old address.
+                let address = format!("{}-{name}", self.script.addresses[&ServerId::from(name)]);
                 self.script.addresses.insert(name.into(), address.into());
                 self.start(&name.into());
                 add(self.machine(name))
@@ -318,8 +319,14 @@ impl<C: Cluster> Player<C> {
         }
         let has_departed =
             before.configuration.voters().any(|it| judge.configuration.server(&it.id).is_none());
-        // A cleanup is no departure, and may leave two voters.
-        if has_departed && !matches!(request, Request::RemoveDeadServers) {
+        let may_leave_two_voters = match request {
+            // A cleanup is no departure.
+            Request::RemoveDeadServers => true,
+            // It makes no room if the quorum seems to need the vote, but its probe may find otherwise.
+            Request::RemoveServer(id) => before.has_returning_voter_besides(id),
+            _ => false,
+        };
+        if has_departed && !may_leave_two_voters {
             judge.check_departure(&report, before.now)?;
         }
         self.script.has_effect |= has_changed

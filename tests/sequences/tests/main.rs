@@ -256,3 +256,28 @@ fn voter_that_is_demoted_between_two_failovers_stabilizes_again() {
         [(AtOnce, LeaderChange), (AtOnce, Crash("n2")), (AtOnce, LowerTarget), (Brief, Absence("n1"))];
     play::<Model>(Setup { round_trip_millis: 300, ..Five.into() }, &events);
 }
+
+#[test]
+fn servers_that_shared_an_address_move_to_different_ones() {
+    let events = [
+        (AtOnce, AdmitInPlaceOf("n1")),
+        (AtOnce, LongReboot("n4")),
+        (AtOnce, Move("n4")),
+        (AtOnce, Move("n1")),
+    ];
+    play::<Model>(OnePerZone, &events);
+}
+
+#[test]
+fn removal_at_the_return_of_a_voter_may_precede_the_promotion() {
+    let events = [
+        (AtOnce, FlakyLink("n2")),
+        (Brief, LeaderChange),
+        (Settled, LeaderChange),
+        (Settled, Join),
+        (Brief, TransferToBest),
+        (Brief, Pause),
+        (Settled, RemoveServer("n1")),
+    ];
+    play::<Model>(OnePerZone, &events);
+}
