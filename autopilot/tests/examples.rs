@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-/// The examples run in real time, and only one that hangs takes this long.
-const DEADLINE: Duration = Duration::from_secs(300);
+/// Only an example that hangs takes this long. One computes for 20 s, and may get a small share of a core.
+const DEADLINE: Duration = Duration::from_mins(20);
 
 fn run(example: &str) {
     let test = std::env::current_exe().expect("the path of the test binary");

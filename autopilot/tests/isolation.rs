@@ -28,6 +28,10 @@ use parking_lot::{Condvar, Mutex};
 use crate::support::fakes::{TERM, autopilot_for, fakes};
 use crate::support::{TIMEOUT, wait_until};
 
+/// The update interval and the deadline of calls. A busy machine must usually meet it, because rounds that are three
+/// intervals apart count as a pause, which restarts every grace period.
+const INTERVAL: Duration = Duration::from_millis(500);
+
 /// Blocks and counts the threads that try to pass while it is closed.
 #[derive(Default)]
 struct Gate {
@@ -263,9 +267,9 @@ fn five_servers() -> (FakeCluster, FakeApplication) {
 }
 
 fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> autopilot::Builder {
-    let short = Duration::from_millis(40);
     // A change that times out is retried only after a long cool-down.
-    let intervals = Intervals { update: short, reconcile: short * 2, query: short, ..Intervals::default() };
+    let intervals =
+        Intervals { update: INTERVAL, reconcile: INTERVAL * 2, query: INTERVAL, ..Intervals::default() };
     autopilot_for(cluster, application).intervals(intervals)
 }
 
@@ -294,7 +298,7 @@ async fn dry_run(autopilot: &Autopilot) -> Result<DryRunPlan, RequestError> {
 }
 
 async fn assert_rounds_continue(autopilot: &Autopilot) {
-    let later = autopilot.now() + Duration::from_millis(400);
+    let later = autopilot.now() + INTERVAL * 3;
     wait_until("rounds continue", async || autopilot.state().at > later).await;
 }
 

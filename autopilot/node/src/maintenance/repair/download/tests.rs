@@ -22,6 +22,8 @@ async fn download(
 ) -> Result<Vec<u8>, Failure> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let from = Peer { id: None, http: listener.local_addr()? };
+    // The source shares the download's thread, so work for each request would delay its responses to probes.
+    let state = Bytes::from(state());
     let serve = async {
         let mut open = Vec::new();
         loop {
@@ -36,7 +38,7 @@ async fn download(
                 configuration_index: LogIndex(1),
                 size,
             };
-            let mut stream = SnapshotStream::new((meta, Box::new(io::Cursor::new(state()))), offset)?;
+            let mut stream = SnapshotStream::new((meta, Box::new(io::Cursor::new(state.clone()))), offset)?;
             while target.starts_with(PATH) && stream.write(&mut body)? {}
             let head =
                 format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
