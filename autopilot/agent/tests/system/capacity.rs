@@ -10,6 +10,7 @@ use super::fixtures::{
     CONFIGURATION, Cluster, HEALTH, STATE, STATUS_LEFT, call, call_ok, get, list, quick_elections, request,
     send, wait_for, wait_for_healthy, wait_for_json, wait_for_status,
 };
+use super::policies::update_config;
 
 const CAPACITY: &str = "/v1/operator/autopilot/capacity";
 const METRICS: &str = "/v1/agent/metrics?format=prometheus";
@@ -18,9 +19,9 @@ fn quick_removal(config: &mut AgentConfig) {
     config.autopilot.removal.voter_after = Some(Duration::from_millis(500));
 }
 
+/// Keeps the other settings, which allow for a busy machine.
 async fn set_policy(cluster: &Cluster, policy: Value) -> StatusCode {
-    let request = request(&cluster[0], "PUT", "/v1/operator/autopilot/configuration");
-    send(request, json!({"Policy": policy}).to_string()).await.status
+    update_config(&cluster[0], json!({"Policy": policy})).await.status
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,7 @@ use super::fixtures::{
 };
 
 /// Updates the given configuration keys and keeps the others.
-async fn update_config(agent: &Agent, keys: Value) -> Response {
+pub(super) async fn update_config(agent: &Agent, keys: Value) -> Response {
     let mut settings = get_json(agent, CONFIGURATION).await;
     settings.as_object_mut().expect("a JSON object").extend(keys.as_object().expect("a JSON object").clone());
     call(agent, "PUT", CONFIGURATION, settings.to_string()).await
