@@ -50,7 +50,9 @@ async fn check(call: &str, has_view: bool) {
         other_reader.iter().for_each(|db| assert_eq!(query(db, "SELECT count(*) FROM blobs").unwrap(), "0"));
 
         let mut strace = Command::new("strace");
-        strace.args(["-f", &format!("--trace={call}"), &format!("--inject={call}:error=EIO:when=1"), "-P"]);
+        // Without the filter, the process stops at every system call, which takes minutes on a busy machine.
+        strace.args(["-f", "--seccomp-bpf"]);
+        strace.args([&format!("--trace={call}"), &format!("--inject={call}:error=EIO:when=1"), "-P"]);
         strace.arg(&path).arg(env::current_exe().unwrap());
         strace.args([thread::current().name().unwrap(), "--exact", "--ignored", "--nocapture"]);
         strace.envs(crashes.then_some((CRASH, "1")));
