@@ -12,6 +12,7 @@ mod store;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use autopilot::{
 use autopilot_node::Node;
 use autopilot_node::config::AgentConfig;
 use flate2::read::GzDecoder;
-use live_tests::http::{get, put, request};
+use live_tests::http::{Response, get, put, request};
 use live_tests::process::{printed, run};
 use live_tests::{Agent, wait_for};
 use promoter_plugins::{Policies, Upgrade};
@@ -220,9 +221,7 @@ fn check_agent_data(name: &str) {
             });
         }
     }
-    wait_for("a write", || {
-        put(&agents[0].url("/v1/kv/new"), b"value").and_then(live_tests::http::Response::ok)
-    });
+    wait_for("a write", || put(&agents[0].url("/v1/kv/new"), b"value").and_then(Response::ok));
     for agent in &agents {
         wait_for("the new value", || get(&agent.url("/v1/kv/new?raw&stale"))?.ok());
     }
@@ -264,7 +263,7 @@ fn allow_replay(name: &str, deleted: &[&str], url: &str) {
         index.map(|(index, _)| index.to_owned()).ok_or_else(|| format!("{name}: {refusal}"))
     });
     let response = request("POST", &format!("{url}/v1/operator/raft/accept-loss?index={index}"), b"");
-    response.and_then(live_tests::http::Response::ok).expect("the permission");
+    response.and_then(Response::ok).expect("the permission");
 }
 
 fn is_before_0_1_5(name: &str) -> bool {
@@ -278,14 +277,44 @@ fn check_application_data(name: &'static str, route: &str, deleted: &[&str]) {
     agent.example = name.split('-').next();
     agent.start(&[]);
     allow_replay(name, deleted, &agent.url(""));
-    let append = || {
+    let case = format!("{name} without {deleted:?}");
+    let append_to = |stored| {
         wait_for("a read", || agent.request("GET", route, b"")?.ok());
-        wait_for("a write", || agent.request("POST", route, b"x")?.ok())
+        append(&agent.url(route)).assert_count(stored, &case);
     };
-    assert_eq!(append(), "101", "{name} without {deleted:?}");
+    append_to(100);
     let backup = fs::read(dir.path().join("backup.snap")).expect("the backup");
     wait_for("the restore", || agent.request("PUT", "/v1/snapshot", &backup)?.ok());
-    assert_eq!(append(), "71", "{name} without {deleted:?}");
+    append_to(70);
+}
+
+/// A write that adds one item each time it is applied.
+struct Appended {
+    /// The number of items, from the response.
+    count: u32,
+    /// How often it can have been applied. On a busy machine, an attempt may time out and still be applied.
+    times: RangeInclusive<u32>,
+}
+
+impl Appended {
+    fn assert_count(&self, stored: u32, case: &str) {
+        let Self { count, times } = self;
+        assert!(
+            times.contains(&count.saturating_sub(stored)),
+            "{case}: {count} items after {times:?} writes"
+        );
+    }
+}
+
+/// Repeats the write until it succeeds.
+fn append(url: &str) -> Appended {
+    let mut attempts = 0;
+    let count = wait_for("a write", || {
+        let response = request("POST", url, b"x");
+        attempts += u32::from(!response.as_ref().is_ok_and(|response| response.not_applied));
+        response?.ok()
+    });
+    Appended { count: count.parse().expect("a number"), times: 1..=attempts }
 }
 
 #[test]

@@ -13,8 +13,8 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use super::{
-    SQLITE, UPGRADES, allow_replay, decode_whole, find_child, in_parallel, is_before_0_1_5, read_record,
-    remove_files, sqlite, unpack, use_any_ports,
+    SQLITE, UPGRADES, allow_replay, append, decode_whole, find_child, in_parallel, is_before_0_1_5,
+    read_record, remove_files, sqlite, unpack, use_any_ports,
 };
 
 /// A running server of `sqlite.rs`.
@@ -69,9 +69,10 @@ fn sqlite_data_and_backups_open() {
         remove_files(&data, deleted);
         let rows = Rows::<0>::start(&data).expect("the start");
         allow_replay(name, deleted, &rows.url(""));
-        assert_eq!(rows.send("POST", "/rows", b"x"), "101", "{name} without {deleted:?}");
+        let case = format!("{name} without {deleted:?}");
+        append(&rows.url("/rows")).assert_count(100, &case);
         rows.send("PUT", "/v1/snapshot", &fs::read(dir.path().join("backup.snap")).expect("the backup"));
-        assert_eq!(rows.send("POST", "/rows", b"x"), "71", "{name} without {deleted:?}");
+        append(&rows.url("/rows")).assert_count(70, &case);
         rows.stop();
         // A rebuild from the snapshot would hide that the database was unreadable.
         assert_eq!(find_child(&data, "damaged"), None);
@@ -123,8 +124,9 @@ fn rejection_revision_and_leaders_are_kept() {
         let rows = Rows::<1>::start(&data).expect("the start");
         // While n2 is silent, its release is unknown, so a command gets the revision in the checkpoint.
         let before = rows.revised_commands();
-        rows.send("POST", "/rows", b"x");
-        assert_eq!(rows.revised_commands(), before + 1);
+        let times = append(&rows.url("/rows")).times;
+        let added = rows.revised_commands() - before;
+        assert!(times.contains(&added), "{added} revised commands after {times:?} writes");
 
         let response: Value =
             decode_whole(&rows.send("GET", &format!("/v1/agent/result?at={rejected}"), b""));
