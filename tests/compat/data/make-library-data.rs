@@ -1,6 +1,6 @@
 //! Writes the data of a program on `raft` and `autopilot` into a directory: a durable state machine that holds the
 //! ledger and tags, the history of its log, recorded rounds and reasons. Further ledgers have the marks of the roster,
-//! listed machines, demoted voters, and the size of an upgrade.
+//! listed machines, demoted voters, and the size and the canary of an upgrade. Another server has sessions.
 //!
 //! Copy it to `tests/compat/examples` in a checkout of the release, run it with the directory, and archive that.
 
@@ -25,6 +25,7 @@ use autopilot::{
     ServerAddress, ServerId, StablePromoter, Term,
 };
 use promoter_plugins::{Policies, Upgrade};
+use raft::sessions::{Session, SessionStateMachine};
 use serde_json::json;
 
 struct PreferN2;
@@ -215,9 +216,33 @@ fn write_ledgers(dir: &Path) -> Result<(), server::Error> {
     })?;
     let policies = Policies::from(Upgrade::default());
     let upgrade = ledger_after((6, 0), policies, |_, application| application.know(known(6, "2")))?;
-    for (name, ledger) in [("listed", listed), ("demoted", demoted), ("upgrade", upgrade)] {
+    let mut with_canary = Upgrade::default();
+    with_canary.canary = Some(Duration::from_secs(70));
+    let mut policies = Policies::from(with_canary);
+    policies.target = Some(3);
+    let canary = ledger_after((3, 3), policies, |_, application| {
+        (4..=6).for_each(|number| application.know(known(number, "2")));
+    })?;
+    for (name, ledger) in [("listed", listed), ("demoted", demoted), ("upgrade", upgrade), ("canary", canary)] {
         std::fs::write(dir.join(format!("{name}-ledger")), ledger)?;
     }
+    Ok(())
+}
+
+/// The snapshot has three sessions, and a request of the first. In the log after it, the second makes a request, and the
+/// third is closed. The tokens are those with which a client would repeat its last request.
+#[tokio::main]
+async fn write_sessions(dir: &Path) -> Result<(), server::Error> {
+    std::fs::create_dir(dir)?;
+    let raft = server::start(dir, SessionStateMachine::new(store::Store::open(&dir.join("state.redb"))?)).await?;
+    let (mut idle, mut busy, closed) =
+        (Session::open(&raft).await?, Session::open(&raft).await?, Session::open(&raft).await?);
+    std::fs::write(dir.join("tokens"), format!("{idle}\n{busy}\n{closed}\n"))?;
+    idle.request("key=a").send(&raft).await?;
+    raft.snapshot().await?;
+    busy.request("key=b").send(&raft).await?;
+    closed.close(&raft).await?;
+    raft.shutdown().await;
     Ok(())
 }
 
@@ -229,6 +254,7 @@ fn main() -> Result<(), server::Error> {
     std::fs::write(dir.join("ledger"), ledgers[2].encode())?;
     std::fs::write(dir.join("marked-ledger"), mark()?.encode())?;
     write_ledgers(&dir)?;
+    write_sessions(&dir.join("sessions"))?;
     let reasons = [
         Reason::Forced,
         Reason::BrokenLink { from: "n1".into(), to: "n2".into() },

@@ -1,7 +1,8 @@
 //! An application on `autopilot-sqlite` with three migrations, every type of value, and a table without a key.
 //!
 //! Copy it to `tests/compat/examples` in a checkout of the release, build it, and run
-//! `make-application-data PROGRAM /rows ARCHIVE TERM` and `make-upgrade-data PROGRAM ARCHIVE`.
+//! `make-application-data PROGRAM /rows ARCHIVE TERM`, `make-upgrade-data PROGRAM ARCHIVE` and
+//! `make-deploy-data PROGRAM ARCHIVE`.
 
 use autopilot_node::axum::routing::{Router, post};
 use autopilot_node::{Builder, Error, OnDisk};
@@ -70,10 +71,39 @@ pub(crate) fn builder<const EDITS: usize>() -> Builder<OnDisk<Sqlite<Insert<EDIT
     })
 }
 
+/// The next build after the unedited one. It has a fourth migration.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Extended(String);
+
+impl Command for Extended {
+    type Response = u32;
+
+    const MIGRATIONS: &[&str] =
+        &[Insert::<0>::MIGRATIONS[0], Insert::<0>::MIGRATIONS[1], LAST_SCRIPT[0], "CREATE TABLE more (word)"];
+
+    fn apply(self, db: &Connection, context: &Context) -> Result<u32> {
+        Insert::<0>(self.0).apply(db, context)
+    }
+
+    fn required_format(&self) -> u32 {
+        2
+    }
+}
+
+pub(crate) fn extended_builder() -> Builder<OnDisk<Sqlite<Extended>>> {
+    autopilot_sqlite::builder("rows").routes(|node| {
+        let insert = |word| async move { Ok::<_, Error>(node.propose(&Extended(word)).await??.to_string()) };
+        Router::new().route("/rows", post(insert))
+    })
+}
+
 #[cfg(not(test))]
 fn main() -> std::process::ExitCode {
-    match std::env::var_os("EDITED") {
-        None => builder::<0>().command_budget(BUDGET).main(),
-        Some(_) => builder::<1>().command_budget(BUDGET).main(),
+    if std::env::var_os("EXTENDED").is_some() {
+        extended_builder().command_budget(BUDGET).main()
+    } else if std::env::var_os("EDITED").is_some() {
+        builder::<1>().command_budget(BUDGET).main()
+    } else {
+        builder::<0>().command_budget(BUDGET).main()
     }
 }

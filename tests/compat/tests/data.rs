@@ -2,6 +2,7 @@
 //! responses of each release.
 
 mod databases;
+mod library;
 #[path = "../../../raft/examples/durable/server.rs"]
 mod server;
 #[path = "../data/sqlite.rs"]
@@ -14,44 +15,42 @@ use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::process::Command;
 
-use autopilot::capacity::{Capacity, CapacityConfig};
-use autopilot::core::{Evidence, Record, Replay};
-use autopilot::ledger::LedgerStateMachine;
-use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{
-    ApplicationIntegration, Autopilot, Config, KnownServer, Ledger, LogIndex, Promoter, PromoterExt,
-    RaftApplication, Reason, Server, StablePromoter, StoredLedger, Term,
-};
+use autopilot::core::{Evidence, Record};
 use autopilot_node::Node;
 use autopilot_node::config::AgentConfig;
 use flate2::read::GzDecoder;
 use live_tests::http::{Response, get, put, request};
 use live_tests::process::{printed, run};
 use live_tests::{Agent, wait_for};
-use promoter_plugins::{Policies, Upgrade};
-use raft::History;
 use raft::storage::{DataDirectory, SnapshotStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use tokio::time::sleep;
 
 /// The archives of `make-data`.
-const AGENTS: [&str; 6] =
-    ["agent-0.1.0-alpha", "agent-0.1.1", "agent-0.1.2", "agent-0.1.3", "agent-0.1.4", "agent-0.1.5"];
+const AGENTS: [&str; 7] = [
+    "agent-0.1.0-alpha",
+    "agent-0.1.1",
+    "agent-0.1.2",
+    "agent-0.1.3",
+    "agent-0.1.4",
+    "agent-0.1.5",
+    "agent-0.1.6",
+];
 /// The archives of `make-application-data`, each with its route and the files to delete from its data directory. The
 /// server then rebuilds its database from the snapshot, or from the log alone.
-const APPLICATIONS: [(&str, &str, &[&str]); 15] = [
+const APPLICATIONS: [(&str, &str, &[&str]); 18] = [
     ("counter-0.1.0", "/counter", &[]),
     ("counter-0.1.1", "/counter", &[]),
     ("counter-0.1.2", "/counter", &[]),
     ("counter-0.1.3", "/counter", &[]),
     ("counter-0.1.4", "/counter", &[]),
     ("counter-0.1.5", "/counter", &[]),
+    ("counter-0.1.6", "/counter", &[]),
     ("notes-0.1.2", "/notes/key", &[]),
     ("notes-0.1.2", "/notes/key", &["notes.redb"]),
     ("notes-0.1.2", "/notes/key", &["notes.redb", "snapshots"]),
@@ -61,9 +60,11 @@ const APPLICATIONS: [(&str, &str, &[&str]); 15] = [
     ("notes-0.1.4", "/notes/key", &["notes.redb"]),
     ("notes-0.1.5", "/notes/key", &[]),
     ("notes-0.1.5", "/notes/key", &["notes.redb"]),
+    ("notes-0.1.6", "/notes/key", &[]),
+    ("notes-0.1.6", "/notes/key", &["notes.redb"]),
 ];
 /// The same for the application in `sqlite.rs`.
-const SQLITE: [(&str, &[&str]); 9] = [
+const SQLITE: [(&str, &[&str]); 12] = [
     ("sqlite-0.1.3", &[]),
     ("sqlite-0.1.3", &["sqlite.db"]),
     ("sqlite-0.1.3", &["sqlite.db", "snapshots"]),
@@ -73,21 +74,33 @@ const SQLITE: [(&str, &[&str]); 9] = [
     ("sqlite-0.1.5", &[]),
     ("sqlite-0.1.5", &["sqlite.db"]),
     ("sqlite-0.1.5", &["sqlite.db", "snapshots"]),
+    ("sqlite-0.1.6", &[]),
+    ("sqlite-0.1.6", &["sqlite.db"]),
+    ("sqlite-0.1.6", &["sqlite.db", "snapshots"]),
 ];
 /// The archives of `make-recovery-data`.
-const RECOVERIES: [&str; 4] = ["recovery-0.1.2", "recovery-0.1.3", "recovery-0.1.4", "recovery-0.1.5"];
+const RECOVERIES: [&str; 5] =
+    ["recovery-0.1.2", "recovery-0.1.3", "recovery-0.1.4", "recovery-0.1.5", "recovery-0.1.6"];
 /// The archives of `make-fork-data`.
-const FORKS: [&str; 3] = ["fork-0.1.3", "fork-0.1.4", "fork-0.1.5"];
+const FORKS: [&str; 4] = ["fork-0.1.3", "fork-0.1.4", "fork-0.1.5", "fork-0.1.6"];
 /// The archives of `make-rollback-data`.
-const ROLLBACKS: [&str; 2] = ["rollback-0.1.4", "rollback-0.1.5"];
+const ROLLBACKS: [&str; 3] = ["rollback-0.1.4", "rollback-0.1.5", "rollback-0.1.6"];
 /// The archives of `make-upgrade-data`.
-const UPGRADES: [&str; 1] = ["upgrade-0.1.5"];
+const UPGRADES: [&str; 2] = ["upgrade-0.1.5", "upgrade-0.1.6"];
+/// The archives of `make-deploy-data`.
+const DEPLOYS: [&str; 1] = ["deploy-0.1.6"];
 /// The archives of `make-library-data.rs`.
-const LIBRARIES: [&str; 4] = ["library-0.1.2", "library-0.1.3", "library-0.1.4", "library-0.1.5"];
+const LIBRARIES: [&str; 5] =
+    ["library-0.1.2", "library-0.1.3", "library-0.1.4", "library-0.1.5", "library-0.1.6"];
 
 /// The stored Raft addresses use the three ports after this one. The test binds this port as a lock, so that a
 /// concurrent test run waits.
 const LOCK_PORT: u16 = 11870;
+
+/// Waits until the port is free.
+fn bind(port: u16) -> TcpListener {
+    wait_for("the port", || TcpListener::bind(("127.0.0.1", port)).map_err(|error| error.to_string()))
+}
 
 fn unpack(name: &str) -> TempDir {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/{name}.tar.gz"));
@@ -124,10 +137,6 @@ fn decode_round(line: &str) -> (Record, Option<Evidence>) {
     let round: Value = serde_json::from_str(line).expect("JSON");
     let record = json!({ "inputs": round["inputs"], "step": round["step"] });
     (decode_whole(&record.to_string()), decode_whole(&round["evidence"].to_string()))
-}
-
-fn ledger_body(bytes: &[u8]) -> Value {
-    serde_json::from_slice(bytes.splitn(2, |byte| *byte == b'\n').nth(1).expect("a body")).expect("JSON")
 }
 
 fn children(dir: &Path) -> Vec<PathBuf> {
@@ -178,8 +187,7 @@ fn check_agent_data(name: &str) {
     if dir.path().join("sessions.json").exists() {
         fs::remove_dir_all(snapshots.iter().max_by_key(index).expect("a snapshot")).expect("its removal");
     }
-    let _ports =
-        wait_for("the ports", || TcpListener::bind(("127.0.0.1", LOCK_PORT)).map_err(|e| e.to_string()));
+    let _ports = bind(LOCK_PORT);
     let mut agents: Vec<Agent> = Vec::new();
     for number in 1..=3 {
         let mut agent = Agent::new(dir.path(), &format!("n{number}"));
@@ -244,6 +252,20 @@ fn recorded_rounds_are_read_whole() {
         let lines = readers.flat_map(|reader| reader.lines().map_while(Result::ok));
         assert!(lines.filter_map(|line| decode_round(&line).1).count() > 0, "{name}");
     }
+}
+
+/// The last release made the same decisions.
+#[test]
+fn recorded_rounds_replay() {
+    let dir = unpack(AGENTS[AGENTS.len() - 1]);
+    let rounds = children(dir.path()).into_iter().map(|data| data.join("autopilot-rounds"));
+    let mut replay = Command::new(live_tests::agent::binary());
+    replay.args(["operator", "autopilot", "replay"]).args(rounds.filter(|it| it.exists()));
+    let report = printed(&run(&mut replay));
+    assert!(
+        report.contains(" rounds, 0 would have acted differently") && !report.starts_with('0'),
+        "{report}"
+    );
 }
 
 #[test]
@@ -348,92 +370,6 @@ fn choice_after_a_rollback_keeps_its_meaning() {
 }
 
 #[test]
-fn roster_marks_are_read_whole() {
-    // Earlier releases stored none.
-    for name in &LIBRARIES[2..] {
-        let stored = fs::read(unpack(name).path().join("marked-ledger")).expect("the ledger");
-        let encoded = Ledger::decode(&stored).expect("a known format").encode();
-        let (old, new) = (ledger_body(&stored), ledger_body(&encoded));
-        assert!(is_subset(&old, &new), "{old}\nbecame\n{new}");
-        let marked = &new["memory"]["roster"]["n3"];
-        assert!(marked["unique_writes"] == "reported" && marked["is_succeeded"] == true, "{new}");
-        assert!(is_before_0_1_5(name) || marked["is_reused"] == true, "{new}");
-    }
-}
-
-/// Checks that a ledger of `make-library-data.rs` is read whole, and starts the next leader with it. The members are n1, n2
-/// and so on, with these versions. The voters come first.
-async fn take_over(
-    path: &Path,
-    (voters, versions): (usize, &[&str]),
-    application: FakeApplication,
-    promoter: impl Promoter,
-) -> (FakeCluster, Autopilot) {
-    let ledger = fs::read(path).expect("the ledger");
-    let (old, new) =
-        (ledger_body(&ledger), ledger_body(&Ledger::decode(&ledger).expect("a known format").encode()));
-    assert!(is_subset(&old, &new), "{old}\nbecame\n{new}");
-    application.set_ledger(Some(StoredLedger { ledger, age: Duration::ZERO, age_min: Duration::ZERO }));
-    let members = (1..).zip(versions).map(|(number, version)| {
-        let known = KnownServer::alive(format!("n{number}"), format!("n{number}.test:8300"));
-        application.know(KnownServer { version: (*version).into(), ..known.clone() });
-        let member = if number <= voters { Server::voter } else { Server::nonvoter };
-        member(known.id, known.address)
-    });
-    let cluster = FakeCluster::new(members.collect());
-    cluster.edit(|view| view.term = Term(2));
-    let builder = Autopilot::builder(cluster.clone(), application).promoter(promoter);
-    let autopilot = builder.clock(runtime_clock()).start(Term(2)).await;
-    sleep(Duration::from_secs(60)).await;
-    (cluster, autopilot)
-}
-
-/// The standbys n4 and n5 were listed under a stated size of three.
-#[tokio::test(start_paused = true)]
-async fn listed_servers_vote_only_once_their_listing_is_old() {
-    // Earlier releases stored none of these ledgers.
-    for name in &LIBRARIES[3..] {
-        let (dir, application) = (unpack(name), FakeApplication::default());
-        application.set_capacity(CapacityConfig::default().with_wanted_servers(5));
-        let path = dir.path().join("listed-ledger");
-        let (cluster, autopilot) = take_over(&path, (3, &["1"; 5]), application, StablePromoter).await;
-        assert_eq!(cluster.voters().len(), 3);
-        sleep(Capacity::LISTING_LASTS).await;
-        assert_eq!(cluster.voters().len(), 5);
-        autopilot.stop().await;
-    }
-}
-
-/// n4 and n5 lost their votes while they were down.
-#[tokio::test(start_paused = true)]
-async fn demoted_servers_skip_the_stabilization_time() {
-    for name in &LIBRARIES[3..] {
-        let (dir, application) = (unpack(name), FakeApplication::default());
-        let server_stabilization_time = Duration::from_secs(3_600);
-        application.set_config(Some(Config { server_stabilization_time, ..Config::default() }));
-        let path = dir.path().join("demoted-ledger");
-        let (cluster, autopilot) = take_over(&path, (3, &["1"; 5]), application, StablePromoter).await;
-        assert_eq!(cluster.voters().len(), 5);
-        autopilot.stop().await;
-    }
-}
-
-/// Two more of the six voters have been upgraded since. Without the stored size, that looks like the cutover of a cluster
-/// of three.
-#[tokio::test(start_paused = true)]
-async fn upgrade_keeps_its_number_of_voters() {
-    for name in &LIBRARIES[3..] {
-        let (dir, policies) = (unpack(name), Policies::from(Upgrade::default()));
-        let (path, versions) = (dir.path().join("upgrade-ledger"), ["1", "1", "1", "2", "2", "2"]);
-        let (cluster, autopilot) =
-            take_over(&path, (6, &versions), FakeApplication::default(), policies).await;
-        // Halfway through, the policy states one voter more.
-        assert_eq!((cluster.voters().len(), autopilot.state().voters_wanted()), (6, Some(7)));
-        autopilot.stop().await;
-    }
-}
-
-#[test]
 fn server_that_a_recovery_dropped_stays_marked() {
     for name in &RECOVERIES[2..] {
         let dir = unpack(name);
@@ -447,6 +383,21 @@ fn server_that_a_recovery_dropped_stays_marked() {
                 Err(health)
             }
         });
+    }
+}
+
+#[test]
+fn recovered_server_calls_the_lost_one() {
+    // Earlier releases stored no note about lost servers.
+    for name in &RECOVERIES[4..] {
+        let dir = unpack(name);
+        let lost_http = bind(11882);
+        lost_http.set_nonblocking(true).expect("a socket");
+        let mut recovered = Agent::new(dir.path(), "n1");
+        // Now only the note has the address.
+        remove_files(&recovered.data, &["known-servers.json"]);
+        recovered.start(&[]);
+        wait_for("the call", || lost_http.accept().map_err(|error| error.to_string()));
     }
 }
 
@@ -566,8 +517,8 @@ fn undecided_side_serves_and_asks_for_a_choice() {
 }
 
 #[test]
-fn use_of_the_original_and_the_side_that_was_left_are_kept() {
-    // Earlier releases stored neither.
+fn side_that_was_left_is_kept() {
+    // Earlier releases did not store it.
     for name in &FORKS[2..] {
         let dir = unpack(name);
         let read = |file| -> Value {
@@ -576,15 +527,20 @@ fn use_of_the_original_and_the_side_that_was_left_are_kept() {
         };
         let left = &read("rejoined/n1/fence")["left"];
         assert!(left.is_u64() && *left == read("fenced/n1/fence")["fences"][0]["fenced"], "{left}");
-
-        let stored = read("outdated/n3/fence");
-        let mut agent = fork_agent(&dir, "outdated", "n3");
-        agent.start(&[]);
-        let side = get(&agent.url("/v1/agent/side")).expect("a response").json();
-        let fences = &side["Side"]["fences"];
-        assert!(side["IsFenced"] == true && is_subset(&stored["fences"], fences), "{stored}\nbecame\n{side}");
-        assert_eq!(fences[0]["is_original_in_use"], true);
     }
+}
+
+/// Only release 0.1.5 stored this.
+#[test]
+fn use_of_the_original_is_kept() {
+    let dir = unpack("fork-0.1.5");
+    let mut agent = fork_agent(&dir, "outdated", "n3");
+    let stored = read_record(&agent.data.join("fence"));
+    agent.start(&[]);
+    let side = get(&agent.url("/v1/agent/side")).expect("a response").json();
+    let fences = &side["Side"]["fences"];
+    assert!(side["IsFenced"] == true && is_subset(&stored["fences"], fences), "{stored}\nbecame\n{side}");
+    assert_eq!(fences[0]["is_original_in_use"], true);
 }
 
 #[test]
@@ -604,65 +560,6 @@ fn both_histories_of_a_rejoined_server_open() {
         wait_for("the restore", || put(&agent.url("/v1/snapshot"), &backup)?.ok());
         assert_eq!(read_key(&agent), "recovered");
     });
-}
-
-/// The snapshot holds one tag, mark and departure, and the log after it another of each.
-async fn check_history_and_tags(dir: &Path, raft: &raft::Raft, application: &RaftApplication) {
-    let old: History = decode_whole(&fs::read_to_string(dir.join("history.json")).expect("the history"));
-    let mut new = raft.side().await.expect("a running server").history;
-    new.truncate_after(old.last());
-    assert_eq!(new, old);
-    // Equality ignores the clients' writes. Releases before 0.1.5 know only a range for their number.
-    let ((least, most), writes) = (old.writes_from(LogIndex(1)), new.writes_from(LogIndex(1)));
-    assert!(least <= writes.0 && writes.1 <= most, "{old:?}\nbecame\n{new:?}");
-    raft.add_nonvoter("n2".into(), "n2:1".into(), None).await.expect("a second member");
-    let servers = application.known_servers().await.expect("the members");
-    let tags: Value = servers.iter().map(|server| json!(*server.meta)).collect();
-    assert_eq!(tags, json!([{ "zone": "a" }, { "zone": "b" }]));
-}
-
-/// Without its database, the server reads the snapshot and the log in place of the checkpoint.
-#[test]
-fn replicated_ledger_opens() {
-    let runtime = Runtime::new().expect("a runtime");
-    for name in LIBRARIES {
-        for database in ["state.redb", "new.redb"] {
-            let dir = unpack(name);
-            let store = store::Store::open(&dir.path().join(database)).expect("the database");
-            let (machine, ledger) = LedgerStateMachine::new(store);
-            let stored = runtime.block_on(async {
-                let raft = server::start(dir.path(), machine).await.expect("the start");
-                assert_eq!(raft.propose("key=x").await.expect("a write").response, "3");
-                let application = RaftApplication::new(&raft, Duration::MAX).ledger(ledger);
-                if name != "library-0.1.2" {
-                    check_history_and_tags(dir.path(), &raft, &application).await;
-                }
-                let stored = application.load_ledger().await;
-                raft.shutdown().await;
-                stored.expect("no error").expect("a ledger").ledger
-            });
-            assert_eq!(stored, fs::read(dir.path().join("ledger")).expect("the recorded ledger"));
-            let encoded = Ledger::decode(&stored).expect("a known format").encode();
-            assert!(is_subset(&ledger_body(&stored), &ledger_body(&encoded)));
-        }
-    }
-}
-
-/// Only the transfers in the evidence hold back this promoter.
-#[test]
-fn evidence_and_reasons_keep_their_meaning() {
-    let promoter =
-        StablePromoter.extend_with(|_, changes| changes.transfer_to(&"n2".into(), "it is preferred"));
-    for name in LIBRARIES {
-        let dir = unpack(name);
-        let read = |file| fs::read_to_string(dir.path().join(file)).expect("the file");
-        decode_whole::<Vec<Reason>>(&read("reasons.json"));
-        for (record, evidence) in read("rounds.jsonl").lines().map(decode_round) {
-            let differs = |it| Replay::default().decide_with(&record, it, Config::clone, &promoter).differs();
-            let empty = Evidence::default();
-            assert!(!differs(evidence.as_ref()) && differs(Some(&empty)), "{name}: {evidence:?}");
-        }
-    }
 }
 
 /// In 0.1.1, the notes example was a byte-level state machine on redb.

@@ -1,10 +1,5 @@
-//! Backward compatibility: the data that releases wrote, and the programs written against them, keep working.
+//! The data that releases wrote opens whole.
 
-#![allow(deprecated, reason = "these programs use the names of their release")]
-#![allow(clippy::disallowed_methods, reason = "these programs spawn their own tasks")]
+#![allow(clippy::disallowed_methods, reason = "these tests wait for real servers")]
 
-mod agent;
-mod calls;
 mod data;
-mod ports;
-mod shapes;

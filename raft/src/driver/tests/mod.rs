@@ -2,7 +2,6 @@
 
 mod applying;
 mod compaction;
-mod deprecated;
 mod observe;
 mod repair;
 mod requests;

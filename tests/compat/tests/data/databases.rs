@@ -13,8 +13,8 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use super::{
-    SQLITE, UPGRADES, allow_replay, append, decode_whole, find_child, in_parallel, is_before_0_1_5,
-    read_record, remove_files, sqlite, unpack, use_any_ports,
+    DEPLOYS, SQLITE, UPGRADES, allow_replay, append, bind, decode_whole, find_child, in_parallel,
+    is_before_0_1_5, read_record, remove_files, sqlite, unpack, use_any_ports,
 };
 
 /// A running server of `sqlite.rs`.
@@ -163,6 +163,34 @@ fn accepted_edit_of_a_script_admits_no_other() {
         assert!(refusal.contains("migration 3 of this build"), "{refusal}");
         remove_files(&data, &["edited-scripts"]);
         Rows::<2>::start(&data).expect("the start").stop();
+    }
+}
+
+#[test]
+fn old_leader_sets_its_state_aside_before_a_snapshot_replaces_it() {
+    const LOCK_PORT: u16 = 11820;
+    let runtime = Runtime::new().expect("a runtime");
+    for dir in DEPLOYS.map(unpack) {
+        let _ports = bind(LOCK_PORT);
+        let mut nodes = Vec::new();
+        for number in [3, 2, 1] {
+            let name = format!("n{number}");
+            let gossip =
+                nodes.iter().map(|node: &autopilot_sqlite::Node<_>| node.addresses().gossip.to_string());
+            let builder = sqlite::extended_builder().data_dir(dir.path().join(&name)).join(gossip);
+            let builder = builder.configure(use_any_ports).configure(move |config| {
+                config.node_name = name;
+                config.raft_addr.set_port(LOCK_PORT + number);
+            });
+            nodes.push(runtime.block_on(builder.start()).expect("the start"));
+        }
+        wait_for("the backup", || {
+            let backup = find_child(&dir.path().join("n1"), "set-aside-").map(|it| it.join("backup.snap"));
+            backup.filter(|it| it.exists()).ok_or_else(|| "there is none".to_owned())
+        });
+        for node in nodes {
+            runtime.block_on(node.stop());
+        }
     }
 }
 

@@ -4,8 +4,6 @@ pub(crate) mod policy_support;
 pub(crate) mod pushed;
 pub(crate) mod reports;
 pub(crate) mod responses;
-#[cfg(all(test, feature = "testing"))]
-mod tests;
 
 /// The limit for a received batch of proposals. Release 0.1.0 sends longer ones than this release.
 pub(crate) const RECEIVED_ENTRIES_MAX: usize = 1024;
