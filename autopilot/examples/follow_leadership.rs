@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::{env, io, process::ExitCode};
 
 use autopilot::{ManagedRaft, StablePromoter};
-use raft::storage::{DataDirectory, LogOptions};
+use raft::storage::DataDirectory;
 use raft::transport::tls::{MutualTls, TlsLayer};
 use raft::transport::{TcpLayer, TcpOptions, TcpTransport};
 use raft::{Bytes, Raft, SnapshotWriter, StateMachine, core::Entry};
@@ -29,11 +29,8 @@ async fn run() -> Result<()> {
         return Err("the arguments are ID ADDRESS DIRECTORY, and ID=ADDRESS for each founder".into());
     };
     let counter = Counter::default();
-    let mut directory = DataDirectory::open(directory)?;
-    directory.bind_id(&id.as_str().into())?;
     let parts = Raft::builder(id.as_str(), counter.clone())
-        .log_store(directory.log(LogOptions::default())?)
-        .snapshots(directory.snapshots(2)?)
+        .data_directory(DataDirectory::open(directory)?)
         .transport(transport(id, address).await?);
     let server = ManagedRaft::start(parts, StablePromoter).await?;
     println!("{id} listens at {address}");

@@ -63,6 +63,10 @@ impl Cluster for Raft {
         Some(self.reloadable_config().heartbeat_interval)
     }
 
+    fn time_since_previous_leader(&self) -> Option<Duration> {
+        Some(self.current_metrics().previous_leader_at.map_or(Duration::MAX, |at| self.now().since(at)))
+    }
+
     async fn caught_up(&self) -> Result<(), ClusterError> {
         self.linearizable_read().await?;
         Ok(())
@@ -145,6 +149,10 @@ impl Cluster for WeakRaft {
 
     fn heartbeat_interval(&self) -> Option<Duration> {
         self.upgrade()?.heartbeat_interval()
+    }
+
+    fn time_since_previous_leader(&self) -> Option<Duration> {
+        self.upgrade()?.time_since_previous_leader()
     }
 
     fn host(&self) -> Option<Arc<dyn Host>> {

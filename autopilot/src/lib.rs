@@ -10,7 +10,7 @@
 //! # fn main() {}
 //! # #[cfg(feature = "raft")] mod example {
 //! use autopilot::{ManagedRaft, StablePromoter};
-//! use raft::storage::{DataDirectory, LogOptions};
+//! use raft::storage::DataDirectory;
 //! use raft::transport::{TcpOptions, TcpTransport};
 //!
 //! const FOUNDERS: [(&str, &str); 3] =
@@ -21,10 +21,8 @@
 //!     let [_, id, address] = &Vec::from_iter(std::env::args())[..] else {
 //!         return Err("give an id and an address".into());
 //!     };
-//!     let mut directory = DataDirectory::open(format!("data/{id}"))?;
 //!     let parts = raft::Raft::builder(id.as_str(), Counter(0))
-//!         .log_store(directory.log(LogOptions::default())?)
-//!         .snapshots(directory.snapshots(2)?)
+//!         .data_directory(DataDirectory::open(format!("data/{id}"))?)
 //!         .transport(TcpTransport::bind(address, TcpOptions::default()).await?);
 //!     let server = ManagedRaft::start(parts, StablePromoter).await?;
 //!     server.form_or_join(FOUNDERS, &[]).await?; // creates the cluster, or joins it
@@ -261,8 +259,8 @@ pub mod error {
 /// The parts of a [`State`], and the measurements behind it.
 pub mod health {
     pub use crate::model::{
-        BlockedBy, DomainState, DomainTolerance, Enforcement, Latency, Links, MemberReport, Metadata,
-        NodeType, RaftState, ServerStats, SuspensionCause, Witnesses, server_order,
+        ApplyLag, BlockedBy, DomainState, DomainTolerance, Enforcement, Latency, Links, MemberReport,
+        Metadata, NodeType, RaftState, ServerStats, SuspensionCause, Witnesses, server_order,
     };
 }
 

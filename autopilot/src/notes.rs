@@ -11,6 +11,10 @@ pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
 /// Only two servers vote, or only one although another could, so the cluster tolerates no failure.
 /// Remedy: add servers until three can vote.
 pub(crate) const FEW_VOTERS: &str = "few-voters";
+/// At most one of the founders that `form_or_join` was given is still a member, so a new server may not find the cluster.
+/// Remedy: give every server `join_addresses` that reach today's members, such as one DNS name.
+#[cfg(feature = "raft")]
+pub(crate) const FOUNDERS_GONE: &str = "founders-gone";
 /// Ineligible servers keep their votes, because too few others can take them.
 /// Remedy: add eligible servers, relax the rule, or `drain` these voters.
 pub(crate) const TOO_FEW_ELIGIBLE: &str = "too-few-eligible";

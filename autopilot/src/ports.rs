@@ -120,6 +120,13 @@ pub trait Cluster: Send + Sync + 'static {
         None
     }
 
+    /// Returns how long ago this leader last knew the one before it, or [`Duration::MAX`] if it has known none. The stored
+    /// ledger was current until then, so an idle leader need not store it again. With `None`, the default, the ledger is stored
+    /// after every reconciliation.
+    fn time_since_previous_leader(&self) -> Option<Duration> {
+        None
+    }
+
     /// Returns the engine's clock and its place for metrics, for autopilot to use too. Default: `None`, for the system's
     /// clock and the global recorder.
     fn host(&self) -> Option<Arc<dyn Host>> {
@@ -417,6 +424,10 @@ impl<T: Cluster + ?Sized> Cluster for Arc<T> {
 
     fn heartbeat_interval(&self) -> Option<Duration> {
         (**self).heartbeat_interval()
+    }
+
+    fn time_since_previous_leader(&self) -> Option<Duration> {
+        (**self).time_since_previous_leader()
     }
 
     fn host(&self) -> Option<Arc<dyn Host>> {

@@ -35,7 +35,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut config = ElectionConfig::new(address, arguments);
     config.heartbeat_timeout = Duration::from_secs(1);
     config.election_timeout = Duration::from_secs(1);
-    config.leader_quorum_timeout = Duration::from_secs(1);
     let http = ureq::Agent::config_builder().timeout_global(Some(Duration::from_secs(1))).build();
     let election = Election::start(config, Http(http.into())).map_err(|error| error.to_string())?;
     election.on_change(|leader| println!("leader: {}", leader.unwrap_or("nobody")));

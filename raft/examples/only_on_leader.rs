@@ -24,7 +24,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for id in ids {
         let mut config = ElectionConfig::new(id, ids);
         config.heartbeat_timeout = Duration::from_millis(500);
-        config.leader_quorum_timeout = config.heartbeat_timeout; // prevents two leaders at the same time
         rpc.0.lock().unwrap().insert(id.to_owned(), Election::start(config, rpc.clone())?);
     }
     let servers = rpc.0.lock().unwrap().clone();

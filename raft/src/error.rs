@@ -38,6 +38,12 @@ pub enum StartError {
         /// The state machine's last applied entry.
         applied: EntryId,
     },
+    /// The directory's `peers.json` was not applied. It stays, so the next start tries again.
+    #[error(transparent)]
+    Recovery(#[from] crate::recovery::RecoverError),
+    /// The log has autopilot's ledger, and the state machine lacks the wrapper for it. Nothing was applied.
+    #[error("{}", crate::state_machine::ledger_guard::NoLedgerWrapper)]
+    NoLedgerWrapper,
 }
 
 /// Why a cluster was not bootstrapped.
@@ -70,8 +76,8 @@ pub enum ProposeError {
         /// The leader, as far as this server knows.
         leader: Option<Peer>,
     },
-    /// Too many proposals are pending, or a snapshot is being restored into the cluster. Certainly not
-    /// applied; retry after a pause.
+    /// Too many proposals are pending, the state machine needs over 3 s for those that are, or a snapshot is being restored
+    /// into the cluster. Certainly not applied; retry after a pause.
     #[error("the leader is overloaded or temporarily not accepting commands; retry after a pause")]
     Overloaded,
     /// The command is larger than the limit. Certainly not applied; a retry fails again.
@@ -87,7 +93,7 @@ pub enum ProposeError {
     /// arrive. It **may** still be applied: read before retrying. For a forwarded command, a warning in the log names the
     /// cause.
     #[error(
-        "no response arrived, because leadership or a connection was lost, or a server stopped or stalled; the command may be applied yet"
+        "no response arrived, because leadership or a connection was lost, a server stopped or stalled, or a forwarded response exceeded 48 MiB; the command may be applied yet"
     )]
     OutcomeUnknown,
     /// A restore replaced the state while the command was pending. Its effect is lost with the old state,
@@ -421,6 +427,13 @@ pub enum RestoreError {
         /// The bytes read; reading stops once the expected size is exceeded.
         read: u64,
     },
+    /// The leader's state machine cannot load it, and has returned to its previous state. Nothing was changed; a retry
+    /// with the same state fails again, unless the cause is local, such as a full disk.
+    #[error("nothing was restored, because the state machine cannot load the snapshot: {0}")]
+    Rejected(#[source] std::io::Error),
+    /// The leader cannot take the snapshot to which it would return after a failure. Nothing was changed; a retry is safe.
+    #[error("nothing was restored, because the present state cannot be saved first: {0}")]
+    NotSaved(#[source] SnapshotError),
     /// The state could not be written. Nothing was changed; a retry is safe.
     #[error("cannot write the snapshot data: {0}")]
     Write(#[source] std::io::Error),

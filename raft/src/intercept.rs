@@ -69,6 +69,14 @@ where
         self.inner.restore(state)
     }
 
+    fn snapshot_annex(&self) -> Bytes {
+        self.inner.snapshot_annex()
+    }
+
+    fn restore_annex(&mut self, annex: &[u8]) {
+        self.inner.restore_annex(annex);
+    }
+
     fn digest(&self) -> Option<Digester> {
         self.inner.digest()
     }

@@ -138,4 +138,6 @@ pub use raft_types::{
     ClusterId, Configuration, ConfigurationChange, ConfigurationError, EntryId, Fork, History, Incarnation,
     LogIndex, Relation, Server, ServerAddress, ServerId, Suffrage, Term, Time,
 };
+#[doc(hidden)]
+pub use state_machine::ledger_guard::claim_ledger;
 pub use state_machine::{Checkpoint, Digester, SnapshotHeader, SnapshotWriter, StateMachine};

@@ -45,6 +45,7 @@ use serde::Deserialize;
 pub use self::short_log::{ShortLog, accept_short_log};
 use crate::core::{Entry, EntryKind, HardState, RestoreError, SnapshotMeta, Write, WriteId, landmark};
 use crate::state_machine::StateMachine;
+use crate::state_machine::ledger_guard::LedgerGuard;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::storage::{
     DataDirectory, FileSystem, LazyLog, LogOptions, LogStore, Origin, Recovered, SnapshotStore,
@@ -456,6 +457,7 @@ fn replay(
     if applied == Some(recovered) {
         return Ok(());
     }
+    LedgerGuard::default().check_entries(machine, tail).map_err(|error| RecoverError::Apply(error.into()))?;
     let persistence = if applied.is_some() { Persistence::Checkpointed } else { Persistence::Memory };
     let applied_count = applied.and_then(|applied| count_applied(applied, origin.last(), tail));
     let snapshot =
@@ -513,14 +515,17 @@ pub(crate) fn store_snapshot(
     meta: &SnapshotMeta,
 ) -> Result<SnapshotMeta, StorageError> {
     machine.configuration_committed(meta.last.index, &meta.configuration);
-    let writer = machine.snapshot();
-    let mut sink = snapshots.create(meta)?;
+    let (meta, writer) = persistence::capture(machine, meta.clone());
+    let mut sink = snapshots.create(&meta)?;
     writer(&mut *sink).map_err(|error| StorageError::io("write", "the recovered snapshot", error))?;
     sink.finish()
 }
 
-/// Applies the `peers.json` in a data directory, if there is one, and removes it. Call it before the server
-/// is started, with any instance of its state machine. Returns `None` if there is no file. All calls block.
+/// Applies the `peers.json` in a data directory, if there is one, and removes it. Returns `None` if there is no file. All
+/// calls block.
+///
+/// A server that is given its [directory](crate::RaftBuilder::data_directory) does this at every start. Otherwise call it
+/// before the start, with the state machine and all of its wrappers. It refuses one that lacks autopilot's ledger.
 ///
 /// # Errors
 /// See [`RecoverError`]. The file stays, so the next start tries again.
@@ -543,6 +548,7 @@ pub fn recover_from_file(
     if configuration.server(id).is_none() {
         return Err(RecoverError::NotNamed { id: id.clone() });
     }
+    directory.bind_id(id)?;
     let mut log = directory.log(options)?;
     let snapshots = directory.snapshots(snapshots_retained)?;
     let recovery = force(&mut log, &snapshots, machine, &configuration, Identity::Successor(Some(id)))?;

@@ -17,10 +17,15 @@
 //! extensions   "RSx1" kind:u8 session:u64le nonce:u64le number:u64le rest…   kind 0 opens a session, 1 is a request, 2 closes it
 //! response     status:u8 …        0 done, then the response; 1 opened, then the id u64le; 2 expired or closed; 3 superseded;
 //!                                 4 done before, the response was too large to cache; 5 malformed
+//!              3 cached:u8 …      the number was used for another command, with that one's response
 //! snapshot     "RSs1" count:u32le, the sessions, then the inner state
 //! token        "s1-" id "-" nonce "-" the next number, each in hexadecimal
 //! session      id, nonce, number, last_used: u64le, cached:u8, length:u32le, response
+//! annex        "RSc1", then for each session of the snapshot the checksum of its last command: u32le, 0 if unknown
 //! ```
+//!
+//! **A number is used for one command.** A request with the last number and another checksum is refused. Release 0.1.6
+//! stores no checksums, and without one such a request counts as a retry. Neither applies it, so the states stay equal.
 //!
 //! **Clients in another process** keep the session as a token: see [`Session`].
 //!
@@ -35,6 +40,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -51,6 +57,7 @@ pub use client::{Session, SessionError, SessionRequest, SessionResponse};
 
 const HEADER_MAGIC: &[u8; 4] = b"RSx1";
 const HEADER_BYTES: usize = 4 + 1 + 8 + 8 + 8;
+const ANNEX_MAGIC: &[u8; 4] = b"RSc1";
 const SNAPSHOT_MAGIC: &[u8; 4] = b"RSs1";
 /// The hard limit for a cached response, also when reading a snapshot; far above any useful value.
 const RESPONSE_BYTES_MAX: u32 = 64 << 20;
@@ -128,6 +135,8 @@ enum Reply {
     Superseded,
     /// The request was applied before, but its response was too large to cache.
     NotCached,
+    /// The number was used for another command. Holds the response to that one, if it is cached.
+    NumberUsed(Option<Bytes>),
     Malformed,
 }
 
@@ -146,6 +155,11 @@ impl Reply {
             }
             Self::Expired => bytes.put_u8(2),
             Self::Superseded => bytes.put_u8(3),
+            // To a client of release 0.1.6, this too says that the request was not applied.
+            Self::NumberUsed(response) => {
+                bytes.put_slice(&[3, u8::from(response.is_some())]);
+                bytes.put_slice(response.as_deref().unwrap_or_default());
+            }
             Self::NotCached => bytes.put_u8(4),
             Self::Malformed => bytes.put_u8(5),
         }
@@ -158,7 +172,10 @@ impl Reply {
             0 => Some(Self::Done(bytes.slice(1..))),
             1 => Some(Self::Opened(u64::from_le_bytes(bytes.get(1..9)?.try_into().ok()?))),
             2 => Some(Self::Expired),
-            3 => Some(Self::Superseded),
+            3 => Some(match bytes.get(1) {
+                None => Self::Superseded,
+                Some(is_cached) => Self::NumberUsed((*is_cached == 1).then(|| bytes.slice(2..))),
+            }),
             4 => Some(Self::NotCached),
             5 => Some(Self::Malformed),
             _ => None,
@@ -175,6 +192,8 @@ struct SessionState {
     response: Option<Bytes>,
     /// The log index of its latest request.
     last_used: u64,
+    /// The checksum of the last applied command, if it is known.
+    checksum: Option<NonZeroU32>,
 }
 
 /// The sessions, which are part of the replicated state.
@@ -212,8 +231,15 @@ impl SessionState {
         if from.take(u64::from(length)).read_to_end(&mut response)? < length as usize {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(Self { nonce, number, response: cached.then(|| Bytes::from(response)), last_used })
+        Ok(Self { nonce, number, response: cached.then(|| Bytes::from(response)), last_used, checksum: None })
     }
+}
+
+fn checksum(request: &Entry) -> NonZeroU32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&request.extensions[HEADER_BYTES..]);
+    hasher.update(&request.data);
+    NonZeroU32::new(hasher.finalize()).unwrap_or(NonZeroU32::MIN)
 }
 
 fn invalid_data(message: &str) -> io::Error {
@@ -254,7 +280,14 @@ impl Table {
     }
 
     /// Returns the response to a request that must not be applied, or `None` to apply it.
-    fn check_request(&mut self, session: u64, nonce: u64, number: u64, index: u64) -> Option<Reply> {
+    fn check_request(
+        &mut self,
+        session: u64,
+        nonce: u64,
+        number: u64,
+        index: u64,
+        checksum: Option<NonZeroU32>,
+    ) -> Option<Reply> {
         let Some(state) = self.sessions.get_mut(&session).filter(|state| state.nonce == nonce) else {
             return Some(Reply::Expired);
         };
@@ -267,19 +300,23 @@ impl Table {
         if number > state.number {
             state.number = number;
             state.response = None;
+            state.checksum = checksum;
             return None;
         }
         if number < state.number {
             return Some(Reply::Superseded);
         }
+        if state.checksum.zip(checksum).is_some_and(|(applied, this)| applied != this) {
+            return Some(Reply::NumberUsed(state.response.clone()));
+        }
         Some(state.response.clone().map_or(Reply::NotCached, Reply::Done))
     }
 
-    fn cache_response(&mut self, session: u64, response: &Bytes, limits: SessionLimits) {
+    fn cache_response(&mut self, session: u64, response: Bytes, limits: SessionLimits) {
         if let Some(state) = self.sessions.get_mut(&session)
             && response.len() <= limits.answer_bytes_max.min(RESPONSE_BYTES_MAX as usize)
         {
-            state.response = Some(response.clone());
+            state.response = Some(response);
         }
     }
 
@@ -326,6 +363,7 @@ pub struct SessionStateMachine<S> {
     inner: S,
     limits: SessionLimits,
     table: Table,
+    compares_commands: bool,
 }
 
 impl<S: StateMachine> SessionStateMachine<S> {
@@ -336,7 +374,14 @@ impl<S: StateMachine> SessionStateMachine<S> {
 
     /// Wraps a state machine.
     pub fn with_limits(inner: S, limits: SessionLimits) -> Self {
-        Self { inner, limits, table: Table::default() }
+        Self { inner, limits, table: Table::default(), compares_commands: true }
+    }
+
+    /// Takes every request under a used number for a retry. That is for a client that never reuses a number, but whose
+    /// retries may differ in their bytes.
+    #[must_use]
+    pub fn without_checksums(self) -> Self {
+        Self { compares_commands: false, ..self }
     }
 
     /// Returns the number of open sessions.
@@ -362,8 +407,10 @@ impl<S: StateMachine> SessionStateMachine<S> {
             responses[position] = match session {
                 None => response,
                 Some(session) => {
-                    self.table.cache_response(session, &response, self.limits);
-                    Reply::Done(response).encode()
+                    // The reply is a copy. The response itself may be a small part of a large buffer.
+                    let reply = Reply::Done(response).encode();
+                    self.table.cache_response(session, reply.slice(1..), self.limits);
+                    reply
                 }
             };
         }
@@ -412,7 +459,8 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
                     if batch.sessions.contains(&session) {
                         self.flush(&mut batch, &mut responses)?;
                     }
-                    match self.table.check_request(session, nonce, number, index) {
+                    let checksum = self.compares_commands.then(|| checksum(entry));
+                    match self.table.check_request(session, nonce, number, index, checksum) {
                         Some(reply) => reply,
                         None => {
                             let mut inner = entry.clone();
@@ -463,7 +511,30 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
         Ok(())
     }
 
-    /// Leaves out the cached responses, because equal values may be encoded differently.
+    fn snapshot_annex(&self) -> Bytes {
+        let checksums = self.table.sessions.values().map(|state| state.checksum);
+        if checksums.clone().all(|checksum| checksum.is_none()) {
+            return self.inner.snapshot_annex();
+        }
+        let mut annex = ANNEX_MAGIC.to_vec();
+        for checksum in checksums {
+            annex.put_u32_le(checksum.map_or(0, NonZeroU32::get));
+        }
+        annex.put_slice(&self.inner.snapshot_annex());
+        annex.into()
+    }
+
+    fn restore_annex(&mut self, annex: &[u8]) {
+        let own = annex.strip_prefix(ANNEX_MAGIC);
+        let parts = own.and_then(|own| own.split_at_checked(self.table.sessions.len() * size_of::<u32>()));
+        let (checksums, inner) = parts.unwrap_or((&[], annex));
+        for (state, checksum) in self.table.sessions.values_mut().zip(checksums.as_chunks().0) {
+            state.checksum = NonZeroU32::new(u32::from_le_bytes(*checksum));
+        }
+        self.inner.restore_annex(inner);
+    }
+
+    /// Leaves out the checksums, which may be unknown, and the cached responses, because equal values may be encoded differently.
     fn digest(&self) -> Option<Digester> {
         let inner = self.inner.digest()?;
         let numbers = self

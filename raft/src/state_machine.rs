@@ -1,5 +1,6 @@
 //! The trait that an application implements to have its state replicated.
 
+pub(crate) mod ledger_guard;
 pub(crate) mod persistence;
 
 use std::collections::BTreeMap;
@@ -105,9 +106,22 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the state by a snapshot's.
     ///
     /// # Errors
-    /// Any failure that leaves the state unusable. The server stops participating. A running server instead tries
-    /// again if a durable state machine fails with [`io::ErrorKind::StorageFull`].
+    /// The snapshot is invalid, or cannot be loaded. After a [backup](crate::Raft::restore), the server restores its previous
+    /// state. Otherwise it stops participating, but a running server tries again if a durable state machine fails with
+    /// [`io::ErrorKind::StorageFull`].
     fn restore(&mut self, state: &mut dyn io::Read) -> io::Result<()>;
+
+    /// Returns up to 4 MiB that a snapshot of the current state keeps in its metadata, where an earlier version of the state
+    /// machine does not read them. They may get lost, so they must not affect the state. Empty by default; a wrapper forwards
+    /// it.
+    fn snapshot_annex(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Receives those bytes, just after [`StateMachine::restore`]. Does nothing by default; a wrapper forwards it.
+    fn restore_annex(&mut self, annex: &[u8]) {
+        let _ = annex;
+    }
 
     /// Captures the current state and returns a function that hashes it later, so that [replicas can be
     /// compared](crate::digest). The default, `None`, opts out.
@@ -125,7 +139,7 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
-    /// For a wrapper that begins each snapshot with data about the cluster rather than the application. Called once at
+    /// For a wrapper that begins each snapshot with data about the cluster rather than the application. First called at
     /// start, before [`StateMachine::needs_restore`]. `None` by default; a wrapper that adds nothing to snapshots
     /// forwards it.
     fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
@@ -172,6 +186,14 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn restore(&mut self, state: &mut dyn io::Read) -> io::Result<()> {
         (**self).restore(state)
+    }
+
+    fn snapshot_annex(&self) -> Bytes {
+        (**self).snapshot_annex()
+    }
+
+    fn restore_annex(&mut self, annex: &[u8]) {
+        (**self).restore_annex(annex);
     }
 
     fn digest(&self) -> Option<Digester> {

@@ -9,7 +9,7 @@ use raft::transport::wire::{
     FrameBuffer, Limits, RequestFrame, RequestPreVoteResponse, ResponseBody, ResponseFrame,
 };
 use raft::transport::{TcpOptions, TcpTransport};
-use raft::{Call, CallError, CallOptions, Calls, Config, ProposeError, Raft, Service};
+use raft::{Call, CallError, CallOptions, Calls, Config, Executor, Operation, ProposeError, Raft, Service};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
@@ -136,6 +136,22 @@ async fn repeated_session_request_does_not_deny_an_earlier_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn forwarded_write_returns_once_it_is_applied_here_or_says_that_it_is_not() {
+    let mut cluster = Cluster::in_memory(Config::default());
+    for (id, millis) in [("a", 0), ("b", 300), ("c", 5000)] {
+        let delay = move |it| Duration::from_millis(if it == Operation::Apply { millis } else { 0 });
+        let slow = |builder: raft::RaftBuilder| builder.executor(Executor::tasks(delay));
+        cluster.add_with(id, Stores::default(), CommandRecorder::default(), slow).await;
+    }
+    let cluster = cluster.with_voters(&[]).await;
+    sleep(Duration::from_secs(30)).await;
+    for (id, expected) in [("a", true), ("b", true), ("c", false)] {
+        let applied = cluster[id].raft.propose_to_leader(id).await.unwrap();
+        assert_eq!([applied.applied_locally, cluster[id].commands().contains(&id.to_owned())], [expected; 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn token_resumes_a_session_on_another_server_until_it_is_closed() {
     let cluster = with_sessions().await;
     let write = async |server: &str, token: &str, command: &'static str| {
@@ -151,10 +167,8 @@ async fn token_resumes_a_session_on_another_server_until_it_is_closed() {
 
     let session: Session = last.parse().unwrap();
     cluster.network.isolate(address("c"));
-    assert!(matches!(session.close(&cluster["b"].raft).await, Err(SessionError::NotClosed(_))));
     assert_eq!(write("c", &next, "second").await, Err(ProposeError::OutcomeUnknown.into()));
-    cluster.network.heal();
-    session.close(&cluster["b"].raft).await.unwrap();
+    session.close(&cluster["b"].raft).await.expect("a member that is down does not matter");
     assert_eq!(write("b", &last, "third").await, Err(SessionError::Expired));
 
     for invalid in ["", "s1-1-2", "s1-1-2-0", "s1-1-2-3-4", "s2-1-2-3", "s1-1-2-ffffffffffffffff"] {

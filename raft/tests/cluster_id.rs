@@ -72,7 +72,9 @@ async fn old_disk_under_member_id_cannot_take_over() {
     old.shutdown().await;
     // The same ids and addresses, but two of the three disks are new.
     let new = Cluster::new(&["a", "b"], Config::default()).await;
-    new.servers[0].raft.bootstrap(voters(&["a", "b", "c"])).await.unwrap();
+    for server in &new.servers {
+        server.raft.bootstrap(voters(&["a", "b", "c"])).await.unwrap();
+    }
     new.leader().await.raft.propose("new").await.expect("two of three should be a quorum");
     let stale = new.start("c", old["c"].stores.clone()).await;
     let mut observer = stale.raft.observe(|event| matches!(event, Observation::OtherCluster { .. }));

@@ -22,6 +22,7 @@ fn configuration_in_superseded_log_is_ignored() {
         configuration: committed.clone(),
         configuration_index: LogIndex(273),
         size: 0,
+        annex: Default::default(),
     };
     let persisted = Persisted {
         hard_state: HardState { term: Term(126), ..HardState::default() },

@@ -112,6 +112,7 @@ fn snapshot_with_impossible_metadata_is_rejected() {
         configuration: voters,
         configuration_index: LogIndex(1),
         size: 0,
+        annex: Default::default(),
     };
     let mut nonvoters = valid.configuration.servers().to_vec();
     nonvoters.iter_mut().for_each(|server| server.suffrage = raft::Suffrage::Nonvoter);

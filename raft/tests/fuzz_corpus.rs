@@ -171,6 +171,7 @@ fn storage_seeds(seeds: &mut Corpus) {
             configuration,
             configuration_index: LogIndex(7),
             size: STATE.len() as u64,
+            annex: Default::default(),
         };
         let bytes = bodies::store_snapshot(&MemoryFileSystem::new(), &meta);
         seeds.insert(("snapshot_meta", name.to_owned()), bytes);

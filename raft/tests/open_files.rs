@@ -84,6 +84,7 @@ fn files_are_closed_before_their_directory_moves() {
         configuration: voters(&["a"]),
         configuration_index: LogIndex(1),
         size: 5,
+        annex: Default::default(),
     };
     let root = tempfile::tempdir().unwrap();
     let mut directory = DataDirectory::open_on(Arc::new(Strict::default()), root.path()).unwrap();

@@ -7,7 +7,9 @@ use std::time::Duration;
 use raft::sessions::{Session, SessionError, SessionRequest, SessionResponse, SessionStateMachine};
 use raft::{Config, Raft};
 
-use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, TestServer, address, with_timeout};
+use crate::support::{
+    Cluster, CommandRecorder, RaftExt as _, Stores, TestServer, address, voters, with_timeout,
+};
 
 /// Starts three voters whose state machines have sessions.
 async fn start_cluster() -> Cluster {
@@ -77,4 +79,31 @@ async fn r23_request_applies_once_across_leader_changes() {
         assert_eq!(server.commands()[..12], expected);
         assert_eq!(server.commands().len(), 13);
     }
+}
+
+/// The checksum of the first command passes through the leader's snapshot, the network, and the new server's disk.
+#[tokio::test(start_paused = true)]
+async fn server_that_has_only_a_snapshot_refuses_another_command_under_a_used_token() {
+    let mut cluster = Cluster::in_memory(Config { trailing_logs: 0, ..Config::default() });
+    let wrap = |builder: raft::RaftBuilder| builder.wrap_state_machine(SessionStateMachine::new);
+    for id in ["a", "b"] {
+        cluster.add_with(id, Stores::on_disk(), CommandRecorder::default(), wrap).await;
+    }
+    let (a, b) = (cluster["a"].raft.clone(), cluster["b"].raft.clone());
+    a.bootstrap(voters(&["a"])).await.unwrap();
+    a.wait_until_ready().await;
+    let token = Session::open(&a).await.unwrap().to_string();
+    token.parse::<Session>().unwrap().request("first").send(&a).await.unwrap();
+    let snapshot = a.snapshot().await.unwrap().last;
+    a.add_voter("b".into(), address("b").into(), None).await.unwrap();
+    b.wait_for("the snapshot", |it| it.applied_index > snapshot.index).await;
+    assert_eq!(b.stats().last_snapshot, snapshot);
+    a.transfer_leadership(Some("b".into())).await.unwrap();
+    b.wait_until_ready().await;
+
+    let mut session: Session = token.parse().unwrap();
+    let refused = session.request("second").send_to_leader(&b).await;
+    assert_eq!(refused, Err(SessionError::NumberUsed { earlier: Some("0".into()) }));
+    session.request("second").send_to_leader(&b).await.unwrap();
+    assert_eq!(cluster["b"].commands(), ["first", "second"]);
 }

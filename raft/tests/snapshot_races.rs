@@ -189,6 +189,7 @@ fn meta(term: u64, index: u64, state: &str) -> SnapshotMeta {
         configuration: members(),
         configuration_index: LogIndex(1),
         size: state.len() as u64,
+        annex: Default::default(),
     }
 }
 
@@ -419,6 +420,9 @@ async fn deposed_restore_fails_only_after_cleanup() {
     for removable in [true, false] {
         let store = FaultySnapshots::default();
         let (raft, injector, _) = start_leader(&cluster(), &store).await;
+        raft.barrier().await.unwrap();
+        raft.snapshot().await.unwrap();
+        let previous = latest(&store.inner);
         store.finish_gate.close();
         store.remove_gate.close();
         store.remove_fails.store(!removable, Ordering::Relaxed);
@@ -429,14 +433,14 @@ async fn deposed_restore_fails_only_after_cleanup() {
         injector.heartbeat("z", term.0 + 1).await;
         store.finish_gate.open();
         store.remove_gate.reached().await;
-        assert!(latest(&store.inner).is_some());
+        assert_ne!(latest(&store.inner), previous);
         sleep(Duration::from_millis(20)).await;
         assert!(!restoring.is_finished(), "the restore returned before its snapshot was removed");
         store.remove_gate.open();
         let result = with_timeout("the restore", restoring).await.unwrap();
         if removable {
             assert!(matches!(result, Err(RestoreError::NotLeader { .. })), "{result:?}");
-            assert_eq!(latest(&store.inner), None);
+            assert_eq!(latest(&store.inner), previous);
         } else {
             assert!(matches!(result, Err(RestoreError::OutcomeUnknown)), "{result:?}");
             wait_until("the failure", || raft.metrics().borrow().storage_failed).await;

@@ -114,6 +114,7 @@ fn snapshot_with_header(
         configuration_index: 1,
         size: i64::try_from(size).unwrap(),
         checksum: None,
+        annex: Default::default(),
     }))
 }
 

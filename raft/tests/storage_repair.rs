@@ -21,7 +21,13 @@ fn directory(fs: &MemoryFileSystem) -> Result<DataDirectory, StorageError> {
 
 fn meta(index: u64) -> SnapshotMeta {
     let configuration = Configuration::new(vec![Server::voter("a", "a:1")]);
-    SnapshotMeta { last: EntryId::new(1, index), configuration, configuration_index: LogIndex(1), size: 5 }
+    SnapshotMeta {
+        last: EntryId::new(1, index),
+        configuration,
+        configuration_index: LogIndex(1),
+        size: 5,
+        annex: Default::default(),
+    }
 }
 
 /// Reads everything, as a server does on startup.

@@ -73,7 +73,7 @@ impl Task {
                     if refused {
                         self.cx.publisher.emit(EventKind::Refused, step.id().clone(), reason);
                     } else {
-                        tracing::info!(%step, %reason, "step deferred");
+                        tracing::info!(%step, reason = %crate::model::one_line::OneLine(&reason), "step deferred");
                     }
                 }
                 Operation::Perform(_) => {
@@ -84,7 +84,7 @@ impl Task {
                     if let Some(PlannedStep { step, reason }) = sequence.next_transfer() {
                         self.cx.publisher.audit_transfer(step.id(), reason, &Actor::AUTOPILOT);
                     }
-                    self.ledger.try_store(&mut self.cx).await;
+                    self.ledger.store_if_changed(&mut self.cx).await;
                 }
                 Operation::FinishJointChange => {
                     finish_joint_change(&mut self.cx, sequence.take_joint_permit()).await;

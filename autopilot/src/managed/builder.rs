@@ -4,9 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft::storage::DataDirectory;
 use raft::{RaftBuilder, StartError};
+use raft_types::ServerAddress;
 
 use super::handle::ManagedRaft;
+use super::joining::Discovery;
 use crate::driver::Autopilot;
 use crate::model::{Config, ConfigError};
 use crate::promoter::{Promoter, StablePromoter};
@@ -19,6 +22,7 @@ pub struct ManagedBuilder {
     promoter: Arc<dyn Promoter>,
     config: Config,
     dead_after: Duration,
+    discovery: Discovery,
 }
 
 impl ManagedRaft {
@@ -39,6 +43,7 @@ impl ManagedRaft {
             promoter: Arc::new(StablePromoter),
             config: Config::default(),
             dead_after: Duration::from_secs(5),
+            discovery: Discovery::default(),
         }
     }
 
@@ -76,6 +81,30 @@ impl ManagedBuilder {
         Self { dead_after: silence, ..self }
     }
 
+    /// Keeps the log and the snapshots in this directory, so the parts need no stores. If it has a `peers.json`, the start
+    /// first [recovers the cluster](raft::recovery) with that, ledger included.
+    #[must_use]
+    pub fn data_directory(self, directory: DataDirectory) -> Self {
+        Self { parts: self.parts.data_directory(directory), ..self }
+    }
+
+    /// Names the cluster. A server without data then joins only a cluster whose leader has the same name, and creates one only
+    /// with such founders. That keeps clusters apart whose servers have the same ids. The name is not stored, and members
+    /// restart whatever it is.
+    #[must_use]
+    pub fn cluster_name(mut self, name: impl Into<String>) -> Self {
+        self.discovery.cluster_name = Some(name.into());
+        self
+    }
+
+    /// Adds addresses at which [`ManagedRaft::form_or_join`] and [`ManagedRaft::join`] also look for the cluster, under any
+    /// id. With a DNS name that stands for all servers, a new one finds the cluster after its founders have been replaced.
+    #[must_use]
+    pub fn join_addresses(mut self, addresses: impl IntoIterator<Item = impl Into<ServerAddress>>) -> Self {
+        self.discovery.addresses.extend(addresses.into_iter().map(Into::into));
+        self
+    }
+
     /// Starts the Raft server, and runs autopilot whenever it leads. The state machine is wrapped in a
     /// [`LedgerStateMachine`](crate::ledger::LedgerStateMachine). Both use the clock and the recorder of the parts'
     /// [executor](raft::Executor), and log in the current `tracing` span.
@@ -89,10 +118,10 @@ impl ManagedBuilder {
     /// # Panics
     /// As [`RaftBuilder::start`].
     pub async fn start(self) -> Result<ManagedRaft, StartError> {
-        let Self { parts, promoter, config, dead_after } = self;
+        let Self { parts, promoter, config, dead_after, discovery } = self;
         let ledger = ReplicatedLedger::empty();
         let parts = parts.wrap_state_machine(|inner| ledger.wrap(inner));
-        ManagedRaft::start_with(parts, ledger.clone(), |raft| {
+        ManagedRaft::launch(parts, ledger.clone(), discovery, |raft| {
             let application = RaftApplication::new(raft, dead_after).config(config).ledger(ledger);
             Autopilot::builder(raft.clone(), application).promoter(promoter)
         })

@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, Span};
 
 use super::error::ManagedError;
-use super::joining::Joining;
-use super::protocol::{ClusterHealth, DIRECT_SERVICE, Departed, Request, SERVICE};
+use super::joining::{Discovery, Joining};
+use super::protocol::{ClusterHealth, DIRECT_SERVICE, Departed, Founders, Request, SERVICE, Tags};
 use super::requests::{Retries, ToLeader};
-use super::{direct, founding, reports, service};
+use super::{direct, founding, readiness, reports, service};
 use crate::driver::{Builder, Supervisor, supervise};
 use crate::model::{AddServerOutcome, LeaveResponse, PruneReport};
 use crate::raft_application::ReplicatedLedger;
@@ -70,7 +70,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// but `propose`, `health`, `stop` and every other call that needs the leader fail with [`CallError::Unsupported`]. So
 /// keep both ends of your own forwarding until the last server is upgraded.
 ///
-/// A `ManagedRaft` stores a ledger, which a program without one would take for commands. Such a program needs two
+/// A `ManagedRaft` stores a ledger, at which a program without one stops. Such a program needs two
 /// rollouts:
 ///
 /// 1. Wrap its state machine in a [`LedgerStateMachine`](crate::ledger::LedgerStateMachine).
@@ -107,6 +107,15 @@ impl ManagedRaft {
         ledger: ReplicatedLedger,
         autopilot: impl FnOnce(&Raft) -> Builder,
     ) -> Result<Self, StartError> {
+        Self::launch(parts, ledger, Discovery::default(), autopilot).await
+    }
+
+    pub(super) async fn launch(
+        parts: RaftBuilder,
+        ledger: ReplicatedLedger,
+        discovery: Discovery,
+        autopilot: impl FnOnce(&Raft) -> Builder,
+    ) -> Result<Self, StartError> {
         ledger.require_proof_of_support();
         let (on_leader, requests) = Service::new(SERVICE);
         let (on_server, questions) = Service::new(DIRECT_SERVICE);
@@ -117,13 +126,14 @@ impl ManagedRaft {
         let mut autopilot = autopilot(&raft);
         autopilot.collected = Some(collected);
         let supervisor = supervise(raft.leadership(), autopilot);
-        let joining = Arc::new(Joining::new(ledger.clone()));
+        let joining = Arc::new(Joining::new(ledger, discovery));
         tokio::spawn(
-            service::serve(requests, raft.downgrade(), supervisor.clone(), ledger).in_current_span(),
+            service::serve(requests, raft.downgrade(), supervisor.clone(), joining.clone()).in_current_span(),
         );
         tokio::spawn(direct::serve(questions, raft.downgrade(), joining.clone()).in_current_span());
         tokio::spawn(reports::collect(raft.downgrade(), raft.leadership(), collector).in_current_span());
         tokio::spawn(joining.clone().finish(raft.downgrade(), raft.leadership()).in_current_span());
+        tokio::spawn(founding::call_voters(raft.downgrade(), raft.leadership()).in_current_span());
         Ok(Self { raft, supervisor, joining, departure: Arc::default(), span: Span::current() })
     }
 
@@ -131,11 +141,15 @@ impl ManagedRaft {
     /// it at every start, with the same ids and addresses on every server. One that is not in the list only joins.
     ///
     /// A cluster is created only if every founder responds with its id, advertises its listed address, was given the same
-    /// list, and has no data of a cluster. All founders then vote. Until then the call waits, and the log and the error of
-    /// [`health`](Self::health) say for whom. A name that stands for several servers can only be given to `join`.
+    /// list, and has no data of a cluster. Each also listens for 5 s first, and none may have been called by a cluster since its
+    /// start. All founders then vote. Until then the call waits, and the log and the error of [`health`](Self::health) say for
+    /// whom.
     ///
-    /// If all founders lose their disks at once, they create a new cluster, even if other members of the old one still
-    /// run. So keep the founders running, or change to `join` before they leave.
+    /// A listed address is asked only under its listed id. Autopilot replaces founders like any server, so give the builder
+    /// [further addresses](super::ManagedBuilder::join_addresses); the finding `founders-gone` says when that is urgent.
+    ///
+    /// On a voter that has lost its disk, the call also waits until that is [`ready`](Self::ready). The server's port must be
+    /// served meanwhile.
     ///
     /// # Errors
     /// [`ManagedError::Refused`] if the list is empty, or repeats an id or an address. Otherwise as for `join`, except
@@ -148,9 +162,10 @@ impl ManagedRaft {
         let founders = founding::validate(
             founders.into_iter().map(|(id, address)| Server::voter(id, address)).collect(),
         )?;
+        let tags = to_tags(tags);
         let join = async {
             loop {
-                match self.join(founders.values().cloned(), tags).await {
+                match self.joining.join(&self.raft, Vec::new(), founders.clone(), tags.clone()).await {
                     // The others may be the ones with the wrong credentials, and will need this founder.
                     Err(ManagedError::NoLeader(CallError::Rejected { .. }))
                         if founders.contains_key(self.raft.id()) =>
@@ -161,11 +176,15 @@ impl ManagedRaft {
                 }
             }
         };
-        tokio::select! {
+        let joined = tokio::select! {
             biased;
-            result = join => result,
-            never = founding::run(&self.raft, &self.joining, &founders).instrument(self.span.clone()) => match never {},
+            result = join.instrument(self.span.clone()) => result?,
+            never = founding::run(&self.raft, &self.joining, &founders, &tags).instrument(self.span.clone()) => match never {},
+        };
+        if joined.has_replaced_disk {
+            self.ready().await?;
         }
+        Ok(())
     }
 
     /// Creates a cluster with this server as its only member. Do that once, on an operator's request. A program that did it
@@ -197,7 +216,9 @@ impl ManagedRaft {
     ///
     /// # Errors
     /// [`ManagedError::Refused`] with the code `kept-out` if this server has left, until [`add_server`](Self::add_server)
-    /// is called on a member. [`ManagedError::Waiting`] if a running member has its id or address.
+    /// is called on a member. With the code `other-cluster` if it has no data, and another
+    /// [cluster name](super::ManagedBuilder::cluster_name) than the leader; with `fenced` if the cluster was recovered without it.
+    /// [`ManagedError::Waiting`] if a running member has its id or address; the handle then keeps asking.
     /// [`ManagedError::NoLeader`] if every server rejects this one, or if the leader takes no calls and this server
     /// is no member.
     pub async fn join(
@@ -205,11 +226,20 @@ impl ManagedRaft {
         addresses: impl IntoIterator<Item = impl Into<ServerAddress>>,
         tags: &[(&str, &str)],
     ) -> Result<(), ManagedError> {
-        let tags = tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
-        self.joining
-            .join(&self.raft, addresses.into_iter().map(Into::into).collect(), tags)
-            .instrument(self.span.clone())
-            .await
+        let addresses = addresses.into_iter().map(Into::into).collect();
+        let join = self.joining.join(&self.raft, addresses, Founders::new(), to_tags(tags));
+        join.instrument(self.span.clone()).await.map(drop)
+    }
+
+    /// Resolves once this server is a member with the cluster's current state and, if it is a voter, counts towards the quorum.
+    /// A voter with a new disk does so only after it has caught up. With a timeout, this is the readiness probe that lets the
+    /// next server of a deploy stop. It needs a leader, like a read. Cancel safe.
+    ///
+    /// # Errors
+    /// [`ManagedError::NoLeader`] if the server has stopped, or its leader runs hashicorp/raft. [`ManagedError::Refused`] with
+    /// the code `fenced` if the cluster was recovered without this server.
+    pub async fn ready(&self) -> Result<(), ManagedError> {
+        readiness::wait(&self.raft).await
     }
 
     /// Adds another server on an operator's request, as [`Autopilot::add_server`](crate::Autopilot::add_server) does. Unlike [`join`](Self::join), it lets
@@ -225,8 +255,8 @@ impl ManagedRaft {
         self.to_leader().repeat(&Request::AddServer { id: id.into(), address: address.into() }).await
     }
 
-    /// Replicates a command and returns the state machine's response, as [`Raft::propose_to_leader`] does. A follower's own
-    /// state may still lack the command, so call [`linearizable_read`](Self::linearizable_read) before you read it.
+    /// Replicates a command and returns the state machine's response, as [`Raft::propose_to_leader`] does. This server's
+    /// own state then has the command, unless [`Applied::applied_locally`] says that it is far behind.
     ///
     /// # Errors
     /// See [`ProposeError`]. A retry may apply the command twice if [`ProposeError::may_be_applied`];
@@ -235,7 +265,7 @@ impl ManagedRaft {
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, ProposeError> {
         match self.raft.propose_to_leader(command).await {
             Err(ProposeError::NotForwarded(error)) => {
-                Err(ProposeError::NotForwarded(self.joining.explain(error)))
+                Err(ProposeError::NotForwarded(self.joining.explain(&self.raft, error)))
             }
             result => result,
         }
@@ -260,8 +290,8 @@ impl ManagedRaft {
 
     /// Returns the leader's state and findings, once a quorum has confirmed that leader.
     ///
-    /// Besides what Raft shows, a member is unhealthy if it has been stuck for
-    /// [`apply_stall_limit`](raft::Config::apply_stall_limit) in commands that another has applied. So is a leader that most
+    /// Besides what Raft shows, a member is unhealthy if it applies commands
+    /// [`apply_stall_limit`](raft::Config::apply_stall_limit) later than another. So is a leader that most
     /// followers cannot call. A command in which every server hangs cannot be told from a long one, and is not reported.
     ///
     /// # Errors
@@ -269,7 +299,8 @@ impl ManagedRaft {
     pub async fn health(&self) -> Result<ClusterHealth, ManagedError> {
         let asked_at = Instant::now();
         let response = self.to_leader().send(&Request::Health, Some(HEALTH_TIMEOUT)).await;
-        let mut health: ClusterHealth = response.map_err(|error| self.joining.explain(error))??;
+        let mut health: ClusterHealth =
+            response.map_err(|error| self.joining.explain(&self.raft, error))??;
         health.age += asked_at.elapsed();
         Ok(health)
     }
@@ -361,4 +392,8 @@ impl ManagedRaft {
         });
         let _ = shutdown.await;
     }
+}
+
+fn to_tags(tags: &[(&str, &str)]) -> Tags {
+    tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()
 }

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raft::core::Peer;
 use raft::{CallError, LeadershipWatch, Metrics, Raft, ReadError, WeakRaft};
 use raft_types::ServerAddress;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::error::ManagedError;
-use super::protocol::{Failure, Founders, Request, Tags, UNSUPPORTED};
+use super::protocol::{Failure, Founders, Joined, Request, Tags, UNSUPPORTED};
+use super::readiness;
 use super::requests::{PAUSE_MAX, ToLeader, cause_of};
 use crate::raft_application::ReplicatedLedger;
 
@@ -23,9 +25,34 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// It outlasts the leader's call to this server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The builder's settings for finding the cluster.
+#[derive(Debug, Default)]
+pub(super) struct Discovery {
+    pub(super) cluster_name: Option<String>,
+    pub(super) addresses: Vec<ServerAddress>,
+}
+
+/// A founder's part in `form_or_join`, while that runs.
+#[derive(Clone, Debug)]
+pub(super) struct Candidacy {
+    pub(super) founders: Founders,
+    pub(super) tags: Tags,
+    /// Until then, it waits for a cluster to call it.
+    pub(super) listens_until: Instant,
+}
+
+/// A join that the leader has accepted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Admission {
+    has_stored_tags: bool,
+    /// Whether this server is a voter that has started without data.
+    pub(super) has_replaced_disk: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Joining {
-    ledger: ReplicatedLedger,
+    pub(super) ledger: ReplicatedLedger,
+    pub(super) discovery: Discovery,
     progress: Mutex<Progress>,
     has_work: Notify,
     /// A join would undo a leave. So `leave` cancels this token, and holds the lock to keep the joins from continuing.
@@ -38,8 +65,13 @@ pub(super) struct Joining {
 struct Progress {
     /// The addresses of the last call of `join`.
     addresses: Vec<ServerAddress>,
-    /// The list of `form_or_join`, while that runs.
-    founders: Option<Founders>,
+    /// The list of the last call, if that was of `form_or_join`.
+    founders: Founders,
+    candidacy: Option<Candidacy>,
+    /// The tags of a join that waits for another process with this id or address to stop.
+    blocked_join: Option<Tags>,
+    /// Whether the leader has yet to hear that this server is back with a new disk.
+    has_unreported_return: bool,
     /// Whether the leader has added this server, and no configuration that lists it has arrived.
     awaits_configuration: bool,
     unstored_tags: Option<Tags>,
@@ -48,9 +80,10 @@ struct Progress {
 }
 
 impl Joining {
-    pub(super) fn new(ledger: ReplicatedLedger) -> Self {
+    pub(super) fn new(ledger: ReplicatedLedger, discovery: Discovery) -> Self {
         Self {
             ledger,
+            discovery,
             progress: Mutex::default(),
             has_work: Notify::new(),
             interrupt: tokio::sync::Mutex::default(),
@@ -59,15 +92,26 @@ impl Joining {
     }
 
     pub(super) fn to_leader<'a>(&self, raft: &'a Raft) -> ToLeader<'a> {
-        ToLeader { raft, addresses: self.progress.lock().addresses.clone() }
+        let progress = self.progress.lock();
+        let founders =
+            progress.founders.iter().map(|(id, address)| Peer { id: id.clone(), address: address.clone() });
+        ToLeader {
+            raft,
+            addresses: [&progress.addresses[..], &self.discovery.addresses].concat(),
+            founders: founders.collect(),
+        }
     }
 
-    pub(super) fn founders(&self) -> Option<Founders> {
+    pub(super) fn founders(&self) -> Founders {
         self.progress.lock().founders.clone()
     }
 
-    pub(super) fn set_founders(&self, founders: Option<Founders>) {
-        self.progress.lock().founders = founders;
+    pub(super) fn candidacy(&self) -> Option<Candidacy> {
+        self.progress.lock().candidacy.clone()
+    }
+
+    pub(super) fn set_candidacy(&self, candidacy: Option<Candidacy>) {
+        self.progress.lock().candidacy = candidacy;
     }
 
     /// Logs an obstacle that is new.
@@ -78,11 +122,21 @@ impl Joining {
         }
     }
 
+    /// Like an obstacle, but part of every first start, and so no warning.
+    pub(super) fn set_expected_wait(&self, cause: &str) {
+        if self.progress.lock().obstacle.replace(cause.to_owned()).is_none_or(|previous| previous != cause) {
+            tracing::info!(cause, "this server has not joined a cluster yet");
+        }
+    }
+
     /// Adds the obstacle to the error.
-    pub(super) fn explain(&self, error: CallError) -> CallError {
-        match (error, &self.progress.lock().obstacle) {
+    pub(super) fn explain(&self, raft: &Raft, error: CallError) -> CallError {
+        match (error, readiness::fence(raft).or_else(|| self.progress.lock().obstacle.clone())) {
             (CallError::Unavailable { cause }, Some(obstacle)) => {
                 CallError::Unavailable { cause: format!("{obstacle}; {cause}") }
+            }
+            (CallError::Rejected { reason }, Some(obstacle)) => {
+                CallError::Rejected { reason: format!("{obstacle}; {reason}") }
             }
             (error, _) => error,
         }
@@ -114,12 +168,20 @@ impl Joining {
         &self,
         raft: &Raft,
         addresses: Vec<ServerAddress>,
+        founders: Founders,
         tags: Tags,
-    ) -> Result<(), ManagedError> {
+    ) -> Result<Admission, ManagedError> {
+        let has_no_address =
+            addresses.is_empty() && founders.is_empty() && self.discovery.addresses.is_empty();
         {
             let mut progress = self.progress.lock();
-            (progress.addresses, progress.awaits_configuration, progress.unstored_tags) =
-                (addresses, false, None);
+            (progress.addresses, progress.founders) = (addresses, founders);
+            (progress.awaits_configuration, progress.unstored_tags, progress.blocked_join) =
+                (false, None, None);
+        }
+        if has_no_address && !raft.has_state() {
+            let cause = "`join` was given no address, so this server waits for `bootstrap`, or for `add_server` on a member";
+            self.set_obstacle(Some(cause.to_owned()));
         }
         let result = loop {
             if let Some(result) = self.unless_suspended(self.request_join(raft, &tags)).await {
@@ -129,31 +191,52 @@ impl Joining {
                 return Err(CallError::Stopped.into());
             }
         };
-        if result.is_ok() {
-            self.set_obstacle(None);
+        self.record_join(raft, tags, &result);
+        result
+    }
+
+    /// Leaves to the background what the request has not done.
+    fn record_join(&self, raft: &Raft, tags: Tags, result: &Result<Admission, ManagedError>) {
+        match result {
+            Ok(_) => self.set_obstacle(None),
+            Err(ManagedError::Waiting { message, .. }) => self.set_obstacle(Some(message.clone())),
+            Err(_) => {}
         }
         let mut progress = self.progress.lock();
         progress.awaits_configuration = result.is_ok() && !is_member(raft);
-        progress.unstored_tags = (result != Ok(true)).then_some(tags);
+        progress.has_unreported_return |= result.as_ref().is_ok_and(|it| it.has_replaced_disk);
+        progress.blocked_join = matches!(result, Err(ManagedError::Waiting { .. })).then(|| tags.clone());
+        progress.unstored_tags = (!result.as_ref().is_ok_and(|it| it.has_stored_tags)).then_some(tags);
         self.has_work.notify_one();
-        result.map(drop)
     }
 
-    /// Returns whether the tags are stored too.
-    async fn request_join(&self, raft: &Raft, tags: &Tags) -> Result<bool, ManagedError> {
-        let request = Request::Join { tags: tags.clone() };
-        while let Err(error) = self.to_leader(raft).repeat::<()>(&request).await {
+    fn join_request(&self, tags: &Tags) -> Request {
+        Request::Join {
+            tags: tags.clone(),
+            cluster_name: self.discovery.cluster_name.clone(),
+            wants_details: true,
+        }
+    }
+
+    async fn request_join(&self, raft: &Raft, tags: &Tags) -> Result<Admission, ManagedError> {
+        let as_member = |has_stored_tags| Admission { has_stored_tags, has_replaced_disk: false };
+        loop {
+            readiness::refuse_if_fenced(raft)?;
+            let error = match self.to_leader(raft).repeat(&self.join_request(tags)).await {
+                Ok(joined) => return Ok(admission(raft, joined)),
+                Err(error) => error,
+            };
             match &error {
                 ManagedError::NoLeader(CallError::Unavailable { .. })
                 | ManagedError::OutcomeUnknown { .. } => {}
                 // A member must be able to restart during a rolling upgrade.
                 ManagedError::Waiting { code, .. } if code == UNSUPPORTED && is_member(raft) => {
-                    return Ok(false);
+                    return Ok(as_member(false));
                 }
                 ManagedError::NoLeader(CallError::Unsupported { .. }) if is_member(raft) => {
                     match raft.linearizable_read().await {
                         Ok(_) | Err(ReadError::NotSpoken { .. }) if is_member(raft) => {
-                            return Ok(*self.ledger.tags(raft.id()).unwrap_or_default() == *tags);
+                            return Ok(as_member(self.ledger.has_stored_tags(raft.id(), tags)));
                         }
                         Ok(_) | Err(ReadError::NotSpoken { .. }) => return Err(error),
                         Err(_) => sleep(PAUSE_MAX).await,
@@ -163,7 +246,6 @@ impl Joining {
             }
             tracing::info!(%error, "still waiting to join a cluster");
         }
-        Ok(true)
     }
 
     /// Runs until the server has stopped.
@@ -198,7 +280,10 @@ impl Joining {
 
     fn is_unfinished(&self) -> bool {
         let progress = self.progress.lock();
-        progress.awaits_configuration || progress.unstored_tags.is_some()
+        progress.awaits_configuration
+            || progress.unstored_tags.is_some()
+            || progress.blocked_join.is_some()
+            || progress.has_unreported_return
     }
 
     fn stop_asking(&self) {
@@ -209,6 +294,17 @@ impl Joining {
     async fn attempt(&self, raft: &Raft) {
         // An attempt keeps the server running, so it must be short.
         let (leader, limit) = (self.to_leader(raft), Some(ATTEMPT_TIMEOUT));
+        let blocked_join = self.progress.lock().blocked_join.clone();
+        if let Some(tags) = blocked_join {
+            match leader.send(&self.join_request(&tags), limit).await {
+                Ok(Ok(joined)) => self.record_join(raft, tags, &Ok(admission(raft, joined))),
+                Ok(Err(Failure::Unknown { .. })) | Err(_) => {}
+                Ok(Err(failure)) => self.record_join(raft, tags, &Err(failure.into())),
+            }
+        }
+        if self.progress.lock().has_unreported_return {
+            self.report_return(raft).await;
+        }
         if self.progress.lock().awaits_configuration {
             match leader.send::<()>(&Request::RepeatJoin, limit).await {
                 Ok(Ok(())) => self.set_obstacle(None),
@@ -236,6 +332,24 @@ impl Joining {
             _ => return,
         }
         self.progress.lock().unstored_tags.take_if(|it| *it == tags);
+    }
+
+    /// The leader tells a restart by a longer log, so it would hold the next stop back for a server that has lost its own.
+    async fn report_return(&self, raft: &Raft) {
+        if matches!(timeout(ATTEMPT_TIMEOUT, readiness::is_ready(raft)).await, Ok(Ok(true)))
+            && let Ok(Ok(()) | Err(Failure::Refused { .. })) =
+                self.to_leader(raft).send(&Request::Returned, Some(ATTEMPT_TIMEOUT)).await
+        {
+            self.progress.lock().has_unreported_return = false;
+        }
+    }
+}
+
+fn admission(raft: &Raft, joined: Option<Joined>) -> Admission {
+    let has_started_empty = raft.current_metrics().start_index.0 == 0;
+    Admission {
+        has_stored_tags: true,
+        has_replaced_disk: has_started_empty && joined.is_some_and(|it| it.had_vote),
     }
 }
 

@@ -14,6 +14,7 @@ mod founding;
 mod handle;
 mod joining;
 mod protocol;
+mod readiness;
 mod reports;
 mod requests;
 mod service;

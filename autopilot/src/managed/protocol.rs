@@ -16,6 +16,8 @@ pub(super) const SERVICE: &str = "autopilot";
 pub(super) const DIRECT_SERVICE: &str = "autopilot-server";
 /// The code with which a leader refuses a request of a later release.
 pub(super) const UNSUPPORTED: &str = "unsupported";
+/// The code with which a leader refuses a new server that was given another cluster name.
+pub(super) const OTHER_CLUSTER: &str = "other-cluster";
 
 pub(super) type Tags = BTreeMap<String, String>;
 pub(super) type Founders = BTreeMap<ServerId, ServerAddress>;
@@ -24,9 +26,16 @@ pub(super) type Founders = BTreeMap<ServerId, ServerAddress>;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "kebab-case")]
 pub(super) enum Request {
+    /// The response is an `Option<Joined>`, which has a value only if `wants_details`. Release 0.1.6 sends only the tags.
     Join {
         tags: Tags,
+        #[serde(default)]
+        cluster_name: Option<String>,
+        #[serde(default)]
+        wants_details: bool,
     },
+    /// The caller has replaced its disk, and counts again.
+    Returned,
     /// Adds the caller again after its join, if the leader can call it.
     RepeatJoin,
     /// Stores the tags of a member, and adds no server.
@@ -44,6 +53,12 @@ pub(super) enum Request {
         start_index: Option<LogIndex>,
     },
     Leave,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Joined {
+    /// Whether it was a voter already, or was about to get its vote back.
+    pub(super) had_vote: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,6 +83,17 @@ pub(super) struct FounderStatus {
     pub(super) has_cluster: bool,
     /// Whether it has anything at all, such as a vote.
     pub(super) has_state: bool,
+    /// Whether it is still waiting for a cluster to call it. Release 0.1.6 sends neither this nor the fields below.
+    #[serde(default)]
+    pub(super) is_listening: bool,
+    /// The member of a cluster that has called it.
+    #[serde(default)]
+    pub(super) called_by: Option<(ServerId, ServerAddress)>,
+    #[serde(default)]
+    pub(super) cluster_name: Option<String>,
+    /// Those that it has given to `form_or_join`.
+    #[serde(default)]
+    pub(super) tags: Tags,
 }
 
 /// What a member reports about itself.

@@ -1,7 +1,7 @@
-//! Collects the member reports: a state machine that hangs, and a leader that its followers cannot call.
+//! Collects the member reports: a state machine that hangs or lags, and a leader that its followers cannot call.
 //!
 //! The leader asks, because the second fault would stop a member from telling it. It also says how far any member has
-//! applied. A member is stuck only in entries that another has finished, and keeps that time itself, so a new leader does not
+//! applied. A member is late only for entries that another has finished, and keeps that time itself, so a new leader does not
 //! start again.
 
 use std::collections::BTreeMap;
@@ -11,15 +11,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft::core::Peer;
 use raft::{Leadership, LeadershipWatch, Metrics, Raft, WeakRaft};
-use raft_types::{LogIndex, ServerId, Time};
+use raft_types::{LogIndex, ServerId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::protocol::{Condition, LeaderCall, Question};
 use super::requests::{Unanswered, ask};
-use crate::model::MemberReport;
 use crate::model::duration_text::short;
+use crate::model::{ApplyLag, MemberReport};
 
 /// The pause between polls doubles from the first value to the second, because a new leader has no reports yet.
 const PAUSE_MIN: Duration = Duration::from_millis(125);
@@ -30,8 +30,7 @@ const RECENT: Duration = Duration::from_secs(5);
 /// A member's side.
 #[derive(Default)]
 pub(super) struct Reporter {
-    /// The last entry of the batch that is being applied, and since when another member is known to have applied that.
-    overtaken: Option<(LogIndex, Time)>,
+    lag: ApplyLag,
     /// The latest call to a leader, and when it ended.
     last_call: Arc<Mutex<Option<(Peer, LeaderCall, Instant)>>>,
     calling: JoinSet<()>,
@@ -40,18 +39,13 @@ pub(super) struct Reporter {
 impl Reporter {
     pub(super) fn condition(&mut self, raft: &Raft, leader: &Peer, applied_elsewhere: LogIndex) -> Condition {
         let (metrics, now) = (raft.current_metrics(), raft.now());
-        self.overtaken.take_if(|(through, _)| metrics.applying_through != Some(*through));
-        if let Some(through) = metrics.applying_through.filter(|it| *it <= applied_elsewhere) {
-            self.overtaken.get_or_insert((through, now));
-        }
-        let not_ready = self.overtaken.zip(raft.apply_stall_limit()).and_then(|((_, since), limit)| {
-            let text = || {
-                format!(
-                    "for over {}, the state machine has not finished commands that others have applied",
-                    short(limit)
-                )
-            };
-            (now.since(since) >= limit).then(text)
+        let exceeded =
+            |limit: &Duration| self.lag.exceeds(*limit, metrics.applied_index, applied_elsewhere, now);
+        let not_ready = raft.apply_stall_limit().filter(exceeded).map(|limit| {
+            format!(
+                "for over {}, the state machine has not finished commands that others have applied",
+                short(limit)
+            )
         });
 
         while self.calling.try_join_next().is_some() {}

@@ -25,6 +25,8 @@ pub(super) struct ToLeader<'a> {
     pub(super) raft: &'a Raft,
     /// Where to ask for the leader, besides the members.
     pub(super) addresses: Vec<ServerAddress>,
+    /// The founders, which are asked only under their ids.
+    pub(super) founders: Vec<Peer>,
 }
 
 impl ToLeader<'_> {
@@ -59,6 +61,7 @@ impl ToLeader<'_> {
     ) -> Result<Result<T, Failure>, CallError> {
         let mut options = CallOptions::default();
         options.addresses = self.addresses.clone();
+        options.servers = self.founders.clone();
         options.timeout = timeout;
         let response = self.raft.call_leader_with(SERVICE, encode(request), &options).await?;
         serde_json::from_slice(&response).map_err(|error| CallError::OutcomeUnknown {

@@ -1,5 +1,7 @@
 //! The leader's side of a `ManagedRaft`: passes each call to the request of the same purpose.
 
+use std::sync::Arc;
+
 use raft::core::Peer;
 use raft::{Call, Calls, Raft, WeakRaft};
 use raft_types::{LogIndex, Server, ServerAddress, ServerId};
@@ -7,15 +9,19 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
-use super::protocol::{ClusterHealth, Departed, Failure, Question, Request, Tags, UNSUPPORTED};
+use super::joining::Joining;
+use super::protocol::{
+    ClusterHealth, Departed, Failure, Joined, OTHER_CLUSTER, Question, Request, Tags, UNSUPPORTED,
+};
 use super::requests::ask;
+use super::{founding, readiness};
 use crate::compat::reasons;
 use crate::driver::{Autopilot, Supervisor};
 use crate::model::{
     Actor, AddServerError, AddServerOutcome, ClusterError, LeaveResponse, NodeStatus, PruneError,
     PruneReport, Reason, RequestError, ServerState, Tombstone,
 };
-use crate::raft_application::{INCARNATION_MIN, ReplicatedLedger, SetTagsError};
+use crate::raft_application::{INCARNATION_MIN, SetTagsError};
 
 /// How many calls run at once. That is as many as autopilot queues.
 const RUNNING_MAX: usize = 64;
@@ -23,12 +29,7 @@ const RUNNING_MAX: usize = 64;
 const NO_CONTACT: &str = "no-contact";
 
 /// Runs until every handle to the server is dropped.
-pub(super) async fn serve(
-    mut calls: Calls,
-    raft: WeakRaft,
-    supervisor: Supervisor,
-    ledger: ReplicatedLedger,
-) {
+pub(super) async fn serve(mut calls: Calls, raft: WeakRaft, supervisor: Supervisor, own: Arc<Joining>) {
     let mut running = JoinSet::new();
     // The tasks of the joins that are running, and their callers.
     let mut joining = Vec::new();
@@ -56,9 +57,8 @@ pub(super) async fn serve(
             continue;
         }
         let autopilot = autopilot.acting_as(Actor::named(format!("the application on {caller}")));
-        let task = running.spawn(
-            Leader { raft, autopilot, ledger: ledger.clone() }.handle(call, request).in_current_span(),
-        );
+        let task = running
+            .spawn(Leader { raft, autopilot, own: own.clone() }.handle(call, request).in_current_span());
         if is_join {
             joining.push((task.id(), caller));
         }
@@ -127,14 +127,31 @@ impl From<AddServerError> for Error {
 struct Leader {
     raft: Raft,
     autopilot: Autopilot,
-    ledger: ReplicatedLedger,
+    /// This server's own settings and ledger.
+    own: Arc<Joining>,
 }
 
 impl Leader {
     async fn handle(self, call: Call, request: Request) {
         let caller = call.caller().clone();
         match request {
-            Request::Join { tags } => respond(call, self.join(&caller, tags).await),
+            Request::Join { cluster_name, .. }
+                if call.is_from_new_server() && cluster_name != self.own.discovery.cluster_name =>
+            {
+                let names = [&self.own.discovery.cluster_name, &cluster_name]
+                    .map(|it| founding::describe(it.as_deref()));
+                let message = format!(
+                    "the leader {} at {} has {}, but this server has {}; check its addresses, or give both the same name",
+                    self.raft.id(),
+                    self.raft.address(),
+                    names[0],
+                    names[1]
+                );
+                respond(call, Err::<(), _>(Error::refused(OTHER_CLUSTER, message)));
+            }
+            Request::Join { tags, wants_details, .. } => {
+                respond(call, self.join(&caller, tags).await.map(|joined| wants_details.then_some(joined)));
+            }
             Request::RepeatJoin => respond(call, self.repeat_join(&caller).await),
             Request::Leave => {
                 let result = self.leave(&caller, call.is_from_new_server()).await;
@@ -144,23 +161,33 @@ impl Leader {
             _ if call.is_from_new_server() => call.decline("the caller has not joined the cluster yet"),
             Request::StoreTags { tags } => respond(call, self.store_tags(&caller, &tags).await),
             Request::AddServer { id, address } => respond(call, self.add_server(id, address).await),
+            Request::Returned => respond(call, self.end_hold(&caller).await),
             Request::Health => respond(call, self.health().await),
             Request::RemoveDeadServers => respond(call, self.remove_dead_servers().await),
             Request::Stop { start_index } => respond(call, self.stop(&caller, start_index).await),
         }
     }
 
-    async fn join(&self, server: &Peer, tags: Tags) -> Result<(), Error> {
+    async fn join(&self, server: &Peer, tags: Tags) -> Result<Joined, Error> {
         // The stored tags and the members must be current.
         self.raft.linearizable_read().await.map_err(|error| Error::Declined(error.to_string()))?;
         // The promoter must not see a new member without its tags. A member's tags wait until the caller is known to be it.
-        let is_member = self.raft.configuration().configuration.server(&server.id).is_some();
+        let member = self.raft.configuration().configuration.server(&server.id).cloned();
         let is_kept_out = |it: &Tombstone| it.id == server.id && it.refuses(None, false);
-        if !is_member && !self.autopilot.tombstones().await?.iter().any(is_kept_out) {
+        if member.is_none() && !self.autopilot.tombstones().await?.iter().any(is_kept_out) {
             self.set_tags(server, &tags).await?;
         }
         self.autopilot.admit(server.id.clone(), server.address.clone(), None).await?;
-        self.set_tags(server, &tags).await
+        self.set_tags(server, &tags).await?;
+        Ok(Joined { had_vote: member.as_ref().is_some_and(readiness::has_vote) })
+    }
+
+    async fn end_hold(&self, server: &Peer) -> Result<(), Error> {
+        self.check_address(server)?;
+        if self.autopilot.overrides().await?.leaving.contains_key(&server.id) {
+            self.autopilot.cancel_leave(server.id.clone()).await?;
+        }
+        Ok(())
     }
 
     async fn repeat_join(&self, server: &Peer) -> Result<(), Error> {
@@ -202,10 +229,10 @@ impl Leader {
     }
 
     async fn set_tags(&self, server: &Peer, tags: &Tags) -> Result<(), Error> {
-        if *self.ledger.tags(&server.id).unwrap_or_default() == *tags {
+        if self.own.ledger.has_stored_tags(&server.id, tags) {
             return Ok(());
         }
-        self.ledger.set_tags(&self.raft, server.id.clone(), tags).await.map_err(|error| match error {
+        self.own.ledger.set_tags(&self.raft, server.id.clone(), tags).await.map_err(|error| match error {
             SetTagsError::Propose(error) => Error::unknown(&error),
             SetTagsError::Unsupported { server } => Error::waiting(
                 UNSUPPORTED,
@@ -226,7 +253,8 @@ impl Leader {
             return Err(Error::Declined(Reason::NoState.to_string()));
         }
         reasons::rewrite_state(&mut state);
-        Ok(ClusterHealth { age: self.autopilot.now().since(state.at), state, findings: findings.to_vec() })
+        let findings = findings.iter().cloned().chain(founding::finding(&self.raft, &self.own)).collect();
+        Ok(ClusterHealth { age: self.autopilot.now().since(state.at), state, findings })
     }
 
     async fn remove_dead_servers(&self) -> Result<PruneReport, Error> {

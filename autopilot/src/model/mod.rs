@@ -9,6 +9,7 @@
 #[doc(hidden)]
 pub mod duration_text;
 
+mod apply_lag;
 mod audit;
 mod capacity;
 mod change;
@@ -23,6 +24,8 @@ mod history;
 mod latency;
 mod ledger;
 mod member_report;
+#[cfg(feature = "tokio")]
+pub(crate) mod one_line;
 mod overrides;
 mod promoter_memory;
 mod reason;
@@ -34,6 +37,7 @@ mod state;
 mod tolerance;
 mod tombstone;
 
+pub use apply_lag::ApplyLag;
 pub use audit::AuditEntry;
 pub use capacity::{Capacity, CapacityConfig, Machine, MissingServer, TerminableServer, TerminationCause};
 pub use change::Change;

@@ -115,7 +115,7 @@ pub struct Overrides {
 impl Overrides {
     /// The maximum number of overrides of each kind.
     pub const OVERRIDES_MAX: usize = 4_096;
-    /// The maximum length of an actor name or a reason, in bytes.
+    /// The maximum length of an actor name, a reason or a server id, in bytes.
     pub const TEXT_BYTES_MAX: usize = 1_024;
     /// The maximum duration of a pause or window, and the maximum delay before a window starts.
     pub const SPAN_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -181,7 +181,8 @@ impl Overrides {
 
     fn new_override(request: &OverrideRequest, by: &Actor, now: Time) -> Result<Override, InvalidOverride> {
         let why = request.why();
-        let bytes = why.len().max(by.as_str().len());
+        let id = request.server().map_or("", ServerId::as_str);
+        let bytes = why.len().max(by.as_str().len()).max(id.len());
         if bytes > Self::TEXT_BYTES_MAX {
             return Err(InvalidOverride::TooLong { bytes });
         }
@@ -419,8 +420,8 @@ pub enum InvalidOverride {
     /// There are too many active overrides. Lift some first.
     #[error("too many operator overrides: the limit is {}", Overrides::OVERRIDES_MAX)]
     TooMany,
-    /// The name or the reason is too long.
-    #[error("a name or reason of {bytes} bytes is too long; the limit is {}", Overrides::TEXT_BYTES_MAX)]
+    /// The name, the reason or the server's id is too long.
+    #[error("a name, reason or id of {bytes} bytes is too long; the limit is {}", Overrides::TEXT_BYTES_MAX)]
     TooLong {
         /// The length in bytes.
         bytes: usize,

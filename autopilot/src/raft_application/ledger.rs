@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use raft::{
     Checkpoint, Configuration, Digester, LogIndex, PeerMetrics, ProposeError, Raft, ServerId, SnapshotHeader,
     SnapshotWriter, StateMachine,
 };
+use tokio::time::Instant;
 
 use super::record::{MARKER, Record};
 use crate::model::{Config, Ledger, Metadata};
@@ -41,7 +42,7 @@ pub enum SetTagsError {
     /// No server has started with this ledger's state machine. Nothing was changed.
     #[error("{NOT_INSTALLED}")]
     NotInstalled,
-    /// A member has no [`LedgerStateMachine`], and would take the tags for a command. Nothing was changed.
+    /// A member has no [`LedgerStateMachine`], and would stop at the tags. Nothing was changed.
     #[error("server {server} has no `LedgerStateMachine`; retry once it has one")]
     Unsupported {
         /// That member.
@@ -76,6 +77,8 @@ struct Contents {
     record: Record,
     /// When this server received the ledger.
     received_at: Option<Instant>,
+    /// The founders that have responded to this process as a `ManagedRaft`, with their tags until a record has any.
+    founders: BTreeMap<ServerId, Option<Metadata>>,
 }
 
 impl Replica {
@@ -89,12 +92,15 @@ impl Replica {
         if !change.ledger.is_empty() {
             contents.received_at = Some(Instant::now());
         }
+        for (id, _) in change.tags.iter().filter(|(_, tags)| tags.is_some()) {
+            contents.founders.entry(id.clone()).and_modify(|tags| *tags = None);
+        }
         contents.record.apply(change);
     }
 
     fn reset(&self, record: Record) {
         let received_at = (!record.ledger.is_empty()).then(Instant::now);
-        *self.contents.lock() = Contents { record, received_at };
+        *self.contents.lock() = Contents { record, received_at, founders: BTreeMap::new() };
     }
 }
 
@@ -168,8 +174,23 @@ impl ReplicatedLedger {
         self.replica.requires_proof.store(true, Ordering::Relaxed);
     }
 
+    /// Remembers a founder of the cluster that is being created.
+    pub(crate) fn note_founder(&self, id: ServerId, tags: BTreeMap<String, String>) {
+        let mut contents = self.replica.contents.lock();
+        if contents.record.is_empty() {
+            contents.founders.insert(id, (!tags.is_empty()).then(|| Arc::new(tags)));
+        }
+    }
+
     pub(crate) fn tags(&self, server: &ServerId) -> Option<Metadata> {
-        self.replica.contents.lock().record.tags.iter().find(|(id, _)| id == server)?.1.clone()
+        let contents = self.replica.contents.lock();
+        let stored = contents.record.tags.iter().find(|(id, _)| id == server).map(|(_, tags)| tags);
+        stored.or(contents.founders.get(server))?.clone()
+    }
+
+    pub(crate) fn has_stored_tags(&self, server: &ServerId, tags: &BTreeMap<String, String>) -> bool {
+        let is_provisional = self.replica.contents.lock().founders.get(server).is_some_and(Option::is_some);
+        !is_provisional && *self.tags(server).unwrap_or_default() == *tags
     }
 
     pub(super) fn load(&self) -> Option<StoredLedger> {
@@ -205,8 +226,8 @@ impl ReplicatedLedger {
             return Ok(());
         } else if let Some(server) = self.member_without_header(raft) {
             report(format!(
-                "server {server} has no `LedgerStateMachine`, and takes the ledger for commands; remove it, and add it \
-                 again with one and without its data"
+                "server {server} has no `LedgerStateMachine`, and stops at the ledger; start it with one. If it runs release \
+                 0.1.6, it takes the ledger for commands, so also delete its data"
             ));
         }
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
@@ -229,7 +250,8 @@ impl ReplicatedLedger {
         drop(tokio::time::timeout(RESPONSE_WAIT, all_known).await);
         self.member_without_header(raft).or_else(|| {
             let requires_proof = self.replica.requires_proof.load(Ordering::Relaxed);
-            find_member(raft, |peer| requires_proof && peer.last_contact.is_none())
+            let is_founder = |id: &ServerId| self.replica.contents.lock().founders.contains_key(id);
+            find_member(raft, |id, peer| requires_proof && peer.last_contact.is_none() && !is_founder(id))
         })
     }
 
@@ -237,12 +259,12 @@ impl ReplicatedLedger {
         let requires_proof = self.replica.requires_proof.load(Ordering::Relaxed);
         // Other implementations report no start index.
         let is_foreign = |peer: &PeerMetrics| peer.last_contact.is_some() && peer.start_index.is_none();
-        find_member(raft, |peer| peer.lacks_snapshot_header || (requires_proof && is_foreign(peer)))
+        find_member(raft, |_, peer| peer.lacks_snapshot_header || (requires_proof && is_foreign(peer)))
     }
 }
 
-fn find_member(raft: &Raft, condition: impl Fn(&PeerMetrics) -> bool) -> Option<ServerId> {
-    raft.current_metrics().peers.iter().find(|(_, peer)| condition(peer)).map(|(id, _)| id.clone())
+fn find_member(raft: &Raft, condition: impl Fn(&ServerId, &PeerMetrics) -> bool) -> Option<ServerId> {
+    raft.current_metrics().peers.iter().find(|(id, peer)| condition(id, peer)).map(|(id, _)| id.clone())
 }
 
 /// Wraps a state machine, in memory or durable, so that it also holds autopilot's [`Ledger`].
@@ -309,6 +331,7 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
+        raft::claim_ledger();
         let record = self.replica.record();
         let inner = self.inner.snapshot();
         Box::new(move |out| record.write_snapshot(out, inner))
@@ -322,8 +345,17 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
+        raft::claim_ledger();
         self.replica.is_header_known.store(true, Ordering::Relaxed);
         Some(self.replica.clone())
+    }
+
+    fn snapshot_annex(&self) -> Bytes {
+        self.inner.snapshot_annex()
+    }
+
+    fn restore_annex(&mut self, annex: &[u8]) {
+        self.inner.restore_annex(annex);
     }
 
     fn digest(&self) -> Option<Digester> {

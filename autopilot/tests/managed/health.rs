@@ -70,3 +70,26 @@ async fn leader_that_its_followers_cannot_call_gives_way() {
     wait_until("another leader", async || n1.raft().current_metrics().role != Role::Leader).await;
     n2.propose("ping").await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_cluster_stores_its_ledger_rarely_and_the_next_leader_keeps_its_memory() {
+    let mut machines = Machines::default();
+    let [n1, n2, _n3] = machines.three().await;
+    let n4 = machines.start("n4").await;
+    n4.join(["n1"], &[]).await.unwrap();
+    n4.leave().await.unwrap();
+    sleep_secs(120).await;
+    let before = n1.raft().current_metrics().last.index;
+    sleep_secs(1500).await;
+    let mut records = 0;
+    for index in before.0 + 1..=n1.raft().current_metrics().commit_index.0 {
+        records +=
+            usize::from(n1.raft().entry(raft::LogIndex(index)).await.unwrap().extensions == "APLEDGR1");
+    }
+    assert!((2..=3).contains(&records), "{records}");
+
+    n1.raft().transfer_leadership(Some(id("n2"))).await.unwrap();
+    wait_for(&n2, |state| state.failure_tolerance == 1).await;
+    assert_eq!(n2.health().await.unwrap().findings, []);
+    assert_eq!(machines.start("n4").await.join(["n2"], &[]).await.unwrap_err().code(), Some("kept-out"));
+}

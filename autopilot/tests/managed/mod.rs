@@ -1,5 +1,6 @@
 //! `ManagedRaft` on real Raft servers, at default settings.
 
+mod directory;
 mod embedding;
 mod founding;
 mod health;

@@ -23,6 +23,7 @@ use std::time::Duration;
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Server, ServerId, Term, Time};
 use rand::RngExt;
 
+use super::cluster::BOOTSTRAP_ENTRY;
 use super::io::{Effect, Event, Input, Outcome, Peer, Refusal, ReplyToken, Role, Sequence};
 use super::message::{EntryKind, Request, Response};
 use super::progress::Progress;
@@ -32,6 +33,8 @@ use super::state::RaftCore;
 
 /// The upper bound of the election timeout doubles at most this many times, to eight times the configured timeout.
 const BACKOFF_MAX: u32 = 2;
+/// More than any first configuration has voters.
+const FIRST_CANDIDATES_MAX: usize = 256;
 
 impl RaftCore {
     pub(super) fn reset_election_deadline(&mut self) {
@@ -72,7 +75,8 @@ impl RaftCore {
         if !self.may_campaign() || self.is_persisting_vote() || self.keeps_earlier_promise() {
             return;
         }
-        if self.config.pre_vote {
+        // Only a pre-vote shows which voters are empty, and leaves them so.
+        if self.config.pre_vote || self.log.last() == BOOTSTRAP_ENTRY {
             self.request_votes(true, false);
         } else {
             self.campaign(false);
@@ -181,7 +185,11 @@ impl RaftCore {
         let granted = |server: &Server| {
             candidate.granted.get(&server.id).is_some_and(|incarnation| *incarnation == server.incarnation)
         };
-        if !quorum::has_quorum(self.configuration(), granted) {
+        // An empty voter may have lost entries that an absent one has.
+        let is_unanimous = self.configuration().voters().all(granted);
+        let counts =
+            |server: &Server| granted(server) && (is_unanimous || !candidate.empty.contains(&server.id));
+        if !quorum::has_quorum(self.configuration(), counts) {
             return;
         }
         if !candidate.pre_vote {
@@ -379,6 +387,12 @@ impl RaftCore {
         }
     }
 
+    /// Returns when this leader last knew the one before it, which may have been itself.
+    #[must_use]
+    pub fn previous_leader_at(&self) -> Option<Time> {
+        Some(self.integrity.had_leader_at).filter(|at| *at > Time::ZERO && self.role.role() == Role::Leader)
+    }
+
     fn notify_role(&mut self) {
         let role = self.role.role();
         let term = self.hard_state.term;
@@ -418,7 +432,11 @@ impl RaftCore {
             candidate.requested.clear();
         }
         let incarnation = self.hard_state.incarnation;
-        let response = Response::PreVote { term: self.hard_state.term, granted, incarnation };
+        let is_empty = self.has_no_state();
+        if granted && is_empty && self.first_candidates.len() < FIRST_CANDIDATES_MAX {
+            self.first_candidates.insert(from.id.clone());
+        }
+        let response = Response::PreVote { term: self.hard_state.term, granted, incarnation, is_empty };
         self.respond_after_hard_state(reply, response);
     }
 
@@ -470,12 +488,13 @@ impl RaftCore {
         term: Term,
         granted: bool,
         incarnation: Incarnation,
+        is_empty: bool,
     ) {
         // hashicorp/raft echoes the requested term, so only a term above that one is really higher.
         if term > self.hard_state.term.next() {
             self.become_follower(term, None);
         } else if granted {
-            self.count_grant(from, sequence, true, incarnation);
+            self.count_grant(from, sequence, true, incarnation, is_empty);
         }
     }
 
@@ -493,14 +512,22 @@ impl RaftCore {
             *candidate = *election;
         }
         if granted {
-            self.count_grant(from, sequence, false, incarnation);
+            self.count_grant(from, sequence, false, incarnation, false);
         }
     }
 
-    fn count_grant(&mut self, from: &ServerId, sequence: Sequence, pre_vote: bool, incarnation: Incarnation) {
+    fn count_grant(
+        &mut self,
+        from: &ServerId,
+        sequence: Sequence,
+        pre_vote: bool,
+        incarnation: Incarnation,
+        is_empty: bool,
+    ) {
         let RoleState::Candidate(candidate) = &mut self.role else { return };
         if candidate.pre_vote == pre_vote && candidate.requested.get(&sequence) == Some(from) {
             candidate.granted.insert(from.clone(), incarnation);
+            candidate.empty.extend(is_empty.then(|| from.clone()));
             self.count_votes();
         }
     }
@@ -577,6 +604,7 @@ impl RaftCore {
             | Input::Response { .. }
             | Input::SendFailed { .. }
             | Input::Persisted { .. }
+            | Input::Committed { .. }
             | Input::Campaign
             | Input::ForgetLeader
             | Input::StorageFailed

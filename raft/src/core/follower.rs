@@ -171,8 +171,34 @@ impl RaftCore {
         self.record_confirmed(self.log.term_at(matched).unwrap_or_default());
         self.record_log_match();
         self.commit_through(commit.min(matched));
+        self.commit_known_entry();
         self.record_committed(self.now, commit);
         self.acknowledge(matched, reply);
+    }
+
+    pub(super) fn on_committed(&mut self, id: EntryId) {
+        self.known_commit = self.known_commit.max(id);
+        self.commit_known_entry();
+    }
+
+    /// An entry of this term has come from this term's leader, and so the log matches that leader's up to it.
+    fn commit_known_entry(&mut self) {
+        let EntryId { term, index } = self.known_commit;
+        if index > self.commit
+            && term == self.hard_state.term
+            && self.role.role() == Role::Follower
+            && self.matches_leader_log()
+            && self.log.term_at(index) == Some(term)
+        {
+            self.commit_through(index);
+        }
+    }
+
+    /// Returns whether this server's state has a committed entry once it has applied that index. A state from a restore
+    /// that no quorum has may lack it.
+    #[must_use]
+    pub fn will_apply(&self, id: EntryId) -> bool {
+        id.index > self.commit || !(self.may_hold_uncommitted_restore() || self.conflicts_with_compacted(id))
     }
 
     fn any_conflicts_with_compacted(&self, prev: EntryId, entries: &[Entry]) -> bool {

@@ -14,12 +14,14 @@
 //! is *readmitted*: demoted, and promoted again once it has caught up. These are two ordinary single-server
 //! changes, so the usual safety argument applies.
 //!
+//! **The first election.** An empty server cannot tell a candidate with only the first entry from one that has missed all
+//! later ones. So such a candidate always begins with a pre-vote, in which an empty server counts only if every voter grants
+//! it. The empty server then votes only for a candidate whose pre-vote this process has granted.
+//!
 //! **Stale disk copies.** A stale copy is detected if it is first contacted by a running current or former
 //! leader that saw the lost disk acknowledge more than the copy holds. These cases are not detected:
 //! * a copy that is first contacted by a candidate that lacks the same entries;
 //! * a copy that lacks only a term and a vote;
-//! * a wiped bootstrap member that, before any leader contacts it, gets a vote request from a member that has
-//!   only the first entry: this looks like the initial election;
 //! * a wiped server that an operator bootstraps again.
 //!
 //! For example, n3 acknowledged index 900 to the leader n1, and returns with a copy that ends at 700. The copy has the right
@@ -129,7 +131,10 @@ impl RaftCore {
         if lost && self.configuration().is_voter(&from.id) {
             self.start_new_incarnation();
         }
-        !lost && self.may_vote_for(last, expected_peer)
+        // The pre-vote may have been granted by the disk that this server has lost. hashicorp/raft may send none.
+        let skips_pre_vote =
+            self.has_no_state() && expected_peer.is_some() && !self.first_candidates.contains(&from.id);
+        !lost && !skips_pre_vote && self.may_vote_for(last, expected_peer)
     }
 
     /// Whether the candidate addresses this incarnation. A server without state votes only in the initial

@@ -61,6 +61,9 @@ pub enum Input {
     StorageFailed,
     /// The state machine has applied all entries up to this one.
     Applied { index: LogIndex },
+    /// The leader has said that this entry is committed, outside of Raft's messages, as in the response to a forwarded
+    /// command. A follower that has the entry need not wait for the next append request to learn that.
+    Committed { id: EntryId },
     /// A snapshot of the local state machine is durable.
     SnapshotTaken {
         /// The snapshot's metadata.

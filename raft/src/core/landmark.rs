@@ -20,7 +20,7 @@ const UNDECIDED: &[u8] = b"APu1";
 /// state and initial state.
 const MANAGEMENT: [&[u8]; 3] = [b"APLEDGR1", b"APc1", b"APi1"];
 
-pub(super) fn is_client_write(kind: &EntryKind, extensions: &[u8]) -> bool {
+pub(crate) fn is_client_write(kind: &EntryKind, extensions: &[u8]) -> bool {
     *kind == EntryKind::Command && !MANAGEMENT.contains(&extensions)
 }
 

@@ -68,6 +68,8 @@ pub struct SnapshotMeta {
     pub configuration_index: LogIndex,
     /// The size of the snapshot data in bytes.
     pub size: u64,
+    /// What the state machine [keeps beside that data](crate::StateMachine::snapshot_annex). A store may drop it.
+    pub annex: Bytes,
 }
 
 impl SnapshotMeta {
@@ -83,6 +85,7 @@ impl SnapshotMeta {
             configuration: configuration.clone().with_history(Some(history)),
             configuration_index,
             size: 0,
+            annex: Bytes::new(),
         }
     }
 
@@ -317,6 +320,8 @@ pub enum Response {
         /// Whether the responder would vote for the sender.
         granted: bool,
         incarnation: Incarnation,
+        /// Whether the responder has no state. It may have lost its disk, so this counts only if every voter grants.
+        is_empty: bool,
     },
     /// Response to [`Request::Vote`].
     Vote {

@@ -224,6 +224,8 @@ impl RaftCore {
             saved_match_indexes: SavedMatchIndexes::new(),
             follower_reads: FollowerReads::default(),
             joint_leader: None,
+            first_candidates: std::collections::BTreeSet::new(),
+            known_commit: EntryId::default(),
             freshness: Freshness::default(),
             state_index: None,
             next_sequence: 1,
@@ -389,6 +391,7 @@ impl RaftCore {
             Input::Transfer { request, to } => self.on_transfer(request, to),
             Input::BeginRestore { request, above } => self.on_begin_restore(request, above),
             Input::RestoreStored { request, last, size } => self.on_restore_stored(request, last, size),
+            Input::Committed { id } => self.on_committed(id),
             Input::Campaign => self.on_campaign(),
             Input::ForgetLeader => self.on_forget_leader(),
         }
@@ -463,8 +466,8 @@ impl RaftCore {
         }
         self.record_incarnation(from, sequence, &response);
         match response {
-            Response::PreVote { term, granted, incarnation } => {
-                self.on_pre_vote_response(from, sequence, term, granted, incarnation);
+            Response::PreVote { term, granted, incarnation, is_empty } => {
+                self.on_pre_vote_response(from, sequence, term, granted, incarnation, is_empty);
             }
             Response::Vote { granted, incarnation, .. } => {
                 self.on_vote_response(from, sequence, granted, incarnation);

@@ -30,6 +30,8 @@ pub(super) struct Candidate {
     pub(super) pre_vote: bool,
     /// The servers that granted their vote, with their incarnations.
     pub(super) granted: BTreeMap<ServerId, Incarnation>,
+    /// Those of them that have no state.
+    pub(super) empty: Vec<ServerId>,
     /// The recipient of each request of this round.
     pub(super) requested: BTreeMap<Sequence, ServerId>,
     /// For a pre-vote round: the election of the current term, whose votes still count.

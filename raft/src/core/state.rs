@@ -55,6 +55,10 @@ pub struct RaftCore {
     pub(super) follower_reads: FollowerReads,
     /// The last leader that this server followed, if it advertised support for joint consensus.
     pub(super) joint_leader: Option<ServerId>,
+    /// The candidates to which this process has granted a pre-vote while it had no state.
+    pub(super) first_candidates: std::collections::BTreeSet<ServerId>,
+    /// The latest entry of an [`Input::Committed`](super::Input::Committed), which may not have arrived yet.
+    pub(super) known_commit: EntryId,
     pub(super) freshness: Freshness,
     /// With this index applied, the server [has its cluster's state](RaftCore::has_cluster_state).
     pub(super) state_index: Option<LogIndex>,

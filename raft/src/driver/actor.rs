@@ -161,6 +161,7 @@ impl Actor {
             .min(self.publisher.next_wake(self.feed.is_busy()))
             .min(self.foreign_peers.next_wake())
             .min(self.backlog.next_wake())
+            .min(self.restore_wake())
             .min(latest)
     }
 
@@ -182,6 +183,7 @@ impl Actor {
                     self.publish_now();
                 }
                 self.repair.restored(last);
+                self.end_load();
                 self.serve_reads();
             }
             Report::SnapshotStarted => self.feed.finish(),
@@ -194,8 +196,9 @@ impl Actor {
             Report::LogRewritten { result } => self.finish_rewrite(result),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
             Report::SnapshotDiscarded { last, origin, removed } => self.on_discarded(last, origin, &removed),
-            Report::RestoreStored { request, last, stored } => {
-                self.on_restore_stored(request, last, stored);
+            Report::RestoreStaged { request, staged } => self.on_restore_staged(request, staged),
+            Report::RestoreLoaded { request, last, loaded } => {
+                self.on_restore_loaded(request, last, loaded);
                 self.publish_now();
             }
             Report::SnapshotUnsendable { to, sequence, last, error } => {
@@ -216,6 +219,7 @@ impl Actor {
             // Nothing more will be applied, so fail the requests that wait for it. The state machine may
             // still complete the entries that it has.
             self.reads.abandon();
+            self.end_load();
             self.snapshot_tasks.cancel_all();
             self.repair.rewrite = None;
             self.drain_effects();
@@ -224,6 +228,9 @@ impl Actor {
     }
 
     fn on_incoming(&mut self, incoming: Incoming) {
+        if self.called_by.is_none() && self.core.last().index == LogIndex::ZERO {
+            self.note_caller(&incoming);
+        }
         match incoming {
             Incoming::Request { request, regard: expected_peer, responder, .. }
                 if request == Request::IDENTIFY =>
@@ -285,6 +292,21 @@ impl Actor {
         }
     }
 
+    fn note_caller(&mut self, incoming: &Incoming) {
+        self.called_by = match incoming {
+            // A candidate of the first election. An identification has the same index.
+            Incoming::Request {
+                request: request @ (Request::PreVote { last, .. } | Request::Vote { last, .. }),
+                ..
+            } if last.index <= LogIndex(1) && *request != Request::IDENTIFY => {
+                return;
+            }
+            Incoming::Request { from, .. } | Incoming::Snapshot { from, .. } => Some(from.clone()),
+            Incoming::Response { .. } | Incoming::SendFailed { .. } => return,
+        };
+        self.publish_now();
+    }
+
     pub(super) fn on_request(
         &mut self,
         from: Peer,
@@ -324,6 +346,15 @@ impl Actor {
                     return self.drain_effects();
                 }
                 Input::Barrier { request }
+            }
+            Command::AwaitApplied { id, reply } => {
+                // Dropping the reply says that the state lacks the entry.
+                let is_copying = self.snapshot_tasks.is_receiving() || self.feed.is_restoring();
+                if !is_copying && self.repair.may_apply() && self.core.will_apply(id) {
+                    self.reads.wait(id.index, Reader::Index(reply));
+                    self.serve_reads();
+                }
+                Input::Committed { id }
             }
             Command::Repair(command) => return self.on_repair(*command),
             Command::Entry { index, reply } => return self.look_up(index, reply),
@@ -497,6 +528,9 @@ impl Actor {
     }
 
     pub(super) fn serve_reads(&mut self) {
+        if self.holds_reads_back() {
+            return;
+        }
         // The reader may go on with a stale read.
         if self.publisher.lacks_cluster_state(&self.core) {
             self.publish_now();
@@ -566,7 +600,7 @@ impl Actor {
         self.transport.shutdown();
         self.snapshot_tasks.cancel_all();
         if let Some(storing) = &self.pending_restore {
-            storing.cancel();
+            storing.decision.take();
         }
         if self.disk.is_idle()
             && !self.repair.is_rewriting()

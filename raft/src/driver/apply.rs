@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_types::LogIndex;
+use raft_types::{EntryId, LogIndex};
 use tokio::sync::mpsc;
 
 use super::digest_worker::{self, Digests};
@@ -19,8 +19,10 @@ use super::executor::{Jobs, Operation, catch_panic};
 use super::queues::Report;
 use super::requests::replies::{Applied, ApplyReply};
 use super::snapshot_worker::{SnapshotJob, SnapshotWorker};
-use crate::core::{Entry, EntryKind, SnapshotMeta};
+use super::staged_restore::{Decision, Staged};
+use crate::core::{Entry, EntryKind, RequestId, SnapshotMeta};
 use crate::repair::Blocked;
+use crate::state_machine::ledger_guard::LedgerGuard;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::state_machine::{Checkpoint, StateMachine};
 use crate::storage::{SnapshotStore, StorageError};
@@ -50,6 +52,10 @@ pub(super) enum Work {
     Entries(Vec<Entry>),
     /// Replace the state by this stored snapshot.
     Restore(SnapshotMeta),
+    /// Load a backup, which becomes the snapshot `last`. `previous` is the snapshot of the present state.
+    Load { staged: Staged, previous: EntryId, request: RequestId, last: EntryId, decision: Decision },
+    /// Like `Restore`, for the backup that is loaded already.
+    Adopt(SnapshotMeta),
     /// Store the current state as this snapshot.
     Snapshot(SnapshotMeta),
     /// Store this checkpoint, then remove the snapshots that end before this index.
@@ -114,7 +120,7 @@ impl InFlightReplies {
         for (first, reply) in completed {
             let covered = entries[first - position..].iter().zip(&mut responses[first - position..]);
             reply.complete(
-                covered.map(|(entry, response)| Applied { id: entry.id, response: std::mem::take(response) }),
+                covered.map(|(entry, response)| Applied::local(entry.id, std::mem::take(response))),
             );
         }
     }
@@ -137,6 +143,8 @@ struct ApplyProgress {
     report_requested: AtomicBool,
     /// The nanoseconds spent on commands since the last snapshot or restore.
     busy_nanos: AtomicU64,
+    /// The nanoseconds that the thread took for its last work item.
+    work_nanos: AtomicU64,
 }
 
 impl ApplyProgress {
@@ -163,6 +171,7 @@ pub(super) struct Apply {
 struct ApplyWorker {
     state_machine: Box<dyn StateMachine>,
     persistence: Persistence,
+    ledger_guard: LedgerGuard,
     snapshots: Arc<dyn SnapshotStore>,
     snapshot_worker: SnapshotWorker,
     in_flight: InFlightReplies,
@@ -194,6 +203,7 @@ impl Apply {
             progress: Arc::clone(&progress),
             state_machine,
             persistence,
+            ledger_guard: LedgerGuard::default(),
             snapshot_worker: SnapshotWorker::start(
                 Arc::clone(&snapshots),
                 persistence,
@@ -235,6 +245,11 @@ impl Apply {
     pub(super) fn take_applied_index(&self) -> Option<LogIndex> {
         let index = self.progress.index.swap(0, Ordering::SeqCst);
         (index > 0).then_some(LogIndex(index))
+    }
+
+    /// Takes the time that those entries took; zero if they were applied inline.
+    pub(super) fn take_work_time(&self) -> Duration {
+        Duration::from_nanos(self.progress.work_nanos.swap(0, Ordering::Relaxed))
     }
 
     /// Estimates how long a restart would take to apply the log, by how long that took before.
@@ -314,6 +329,7 @@ async fn serve(
         back_to_back_entries =
             if is_back_to_back { SPIN_AFTER_ENTRIES.min(back_to_back_entries + 1) } else { 0 };
         saturation.busy();
+        let began = tokio::time::Instant::now();
         jobs.inject_delay(Operation::Apply).await;
         let mut result = run(&worker, work);
         let mut pause = RESTORE_PAUSE_MIN;
@@ -324,6 +340,7 @@ async fn serve(
             pause = RESTORE_PAUSE_MAX.min(pause * 2);
         }
         jobs.inject_delay(Operation::Applied).await;
+        progress.work_nanos.store(u64::try_from(began.elapsed().as_nanos()).unwrap_or(0), Ordering::Relaxed);
         let failed = result.is_err();
         let report = match result {
             Ok(WorkResult::Entries(through)) if !progress.record(through) => continue,
@@ -366,7 +383,7 @@ fn run(worker: &Mutex<ApplyWorker>, work: Work) -> Result<WorkResult, StorageErr
 
 impl ApplyWorker {
     fn perform(&mut self, work: Work) -> Result<WorkResult, StorageError> {
-        if matches!(work, Work::Restore(_) | Work::Snapshot(_)) {
+        if matches!(work, Work::Restore(_) | Work::Adopt(_) | Work::Snapshot(_)) {
             self.progress.busy_nanos.store(0, Ordering::Relaxed);
         }
         Ok(match work {
@@ -378,10 +395,21 @@ impl ApplyWorker {
                 WorkResult::Other(Report::SnapshotStarted)
             }
             Work::Restore(meta) => self.restore(&meta)?,
+            Work::Load { staged, previous, request, last, decision } => {
+                let machine = (&mut *self.state_machine, self.persistence);
+                let loaded = staged.load(machine, &*self.snapshots, previous, &decision);
+                WorkResult::Other(Report::RestoreLoaded { request, last, loaded })
+            }
+            Work::Adopt(meta) => {
+                let since = Instant::now();
+                let adopted = self.persistence.adopt(&mut *self.state_machine, &meta);
+                adopted.map_err(|error| StorageError::io(RESTORE, meta.last, error))?;
+                self.finish_restore(meta.last, since)
+            }
             Work::Snapshot(meta) => {
                 let started_at = Instant::now();
                 self.commit(&meta)?;
-                let writer = self.state_machine.snapshot();
+                let (meta, writer) = persistence::capture(&*self.state_machine, meta);
                 telemetry::record_elapsed(telemetry::FSM_SNAPSHOT, started_at);
                 self.snapshot_worker.submit(SnapshotJob::Snapshot { meta, writer, started_at });
                 WorkResult::Other(Report::SnapshotStarted)
@@ -434,6 +462,7 @@ impl ApplyWorker {
         let machine = &mut *self.state_machine;
         let last = commands[commands.len() - 1].id;
         let failed = |error| StorageError::io(APPLY, last, error);
+        self.ledger_guard.check_entries(machine, commands).map_err(|error| failed(error.into()))?;
         let responses = persistence::apply(machine, commands).map_err(failed)?;
         if self.persistence == Persistence::Checkpointed {
             let checkpoint = Checkpoint { may_skip_sync: true, ..Checkpoint::new(last) };
@@ -464,9 +493,13 @@ impl ApplyWorker {
             RestoreFailure::Store(error) => error,
             RestoreFailure::Machine(error) => StorageError::io(RESTORE, meta.last, error),
         })?;
-        self.persistence.mark_applied(&*self.snapshots, meta.last);
-        self.digests.reset(meta.last.index);
+        Ok(self.finish_restore(meta.last, since))
+    }
+
+    fn finish_restore(&self, last: EntryId, since: Instant) -> WorkResult {
+        self.persistence.mark_applied(&*self.snapshots, last);
+        self.digests.reset(last.index);
         telemetry::record_restore(since);
-        Ok(WorkResult::Other(Report::Restored { last: meta.last }))
+        WorkResult::Other(Report::Restored { last })
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use raft_types::LogIndex;
 
 use super::apply::Work;
+use super::apply_load::ApplyLoad;
 use super::state::Actor;
+use super::state::restore::Contents;
 use crate::core::{Consumer, Input, Role};
 use crate::state_machine::persistence::Persistence;
 use crate::telemetry;
@@ -32,13 +34,21 @@ impl Actor {
     /// the next wake-up. A deterministic test, which runs background jobs as tasks, always waits.
     pub(super) fn waits_for_state_machine(&self) -> bool {
         let has_more_work = self.apply_limit() > self.feed.dispatched() || self.feed.has_restore();
-        let has_requests = !self.reads.is_empty() || self.snapshot_tasks.has_requests();
+        let has_requests =
+            !self.reads.is_empty() || self.snapshot_tasks.has_requests() || self.pending_restore.is_some();
         self.feed.is_busy() && (has_more_work || has_requests || self.jobs.run_as_test_tasks())
+    }
+
+    /// Whether this server leads, and its state machine is too far behind for further writes of clients.
+    pub(super) fn is_apply_overloaded(&self) -> bool {
+        let unapplied = self.core.last().index.ahead_of(self.core.applied_index());
+        self.load.is_overloaded(self.now(), unapplied) && self.core.role() == Role::Leader
     }
 
     pub(super) fn poll_applied(&mut self) {
         if let Some(index) = self.apply.take_applied_index() {
             self.feed.finish();
+            self.load.finish(self.apply.take_work_time(), self.apply_limit() > index);
             self.step(Input::Applied { index });
             self.serve_reads();
         }
@@ -48,18 +58,26 @@ impl Actor {
         if self.feed.is_busy() || self.core.storage_failed() {
             return;
         }
-        if let Some(work) = self.feed.next_restore() {
-            self.submit_work(work);
+        if let Some(meta) = self.feed.next_restore() {
+            let is_loaded = matches!(self.contents, Contents::Loaded(last) if last == meta.last);
+            self.load = ApplyLoad::default();
+            self.submit_work(if is_loaded { Work::Adopt(meta) } else { Work::Restore(meta) });
         } else if !self.begin_compaction()
             && self.apply_limit() > self.feed.dispatched()
             && !self.try_delay_apply()
         {
             let from = self.feed.dispatched().next();
-            let entries =
-                self.core.read_committed(Consumer::StateMachine, from, self.apply_limit(), APPLY_BYTES);
+            let through = LogIndex(self.feed.dispatched().0.saturating_add(self.load.batch_entries_max()));
+            let entries = self.core.read_committed(
+                Consumer::StateMachine,
+                from,
+                through.min(self.apply_limit()),
+                APPLY_BYTES,
+            );
             // Without entries, a fetch brings them.
             let Some(last) = entries.last().map(|entry| entry.id.index) else { return };
             self.feed.set_dispatched(last);
+            self.load.begin(self.now(), entries.len() as u64, last < self.apply_limit());
             if last < self.core.first_cached_index() && last <= self.core.start_index() {
                 return self.submit_work(Work::Replay(entries));
             }
@@ -107,7 +125,8 @@ impl Actor {
 
     pub(super) fn submit_work(&mut self, work: Work) {
         // Restores are exempt from the stall limit, because the state may be large.
-        self.feed.begin((!matches!(work, Work::Restore(_))).then_some(self.now()));
+        let is_restore = matches!(work, Work::Restore(_) | Work::Load { .. } | Work::Adopt(_));
+        self.feed.begin((!is_restore).then_some(self.now()));
         self.apply.submit(work);
     }
 }

@@ -34,7 +34,7 @@ impl Actor {
             self.defer(Command::ProposeAll(chunk));
         } else if !self.backlog.chunks.is_empty() {
             self.backlog.chunks.push_back(chunk);
-        } else if self.core.is_overloaded() {
+        } else if self.core.is_overloaded() || self.is_apply_overloaded() {
             self.backlog.deadline = self.now() + CAPACITY_TIMEOUT;
             self.backlog.chunks.push_back(chunk);
         } else {
@@ -45,6 +45,7 @@ impl Actor {
     /// Proposes waiting chunks while there is capacity. A server that no longer leads refuses them.
     pub(super) fn drain_backlog(&mut self) {
         while !self.core.is_overloaded()
+            && !self.is_apply_overloaded()
             && let Some(chunk) = self.backlog.chunks.pop_front()
         {
             self.backlog.deadline = self.now() + CAPACITY_TIMEOUT;

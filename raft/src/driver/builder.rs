@@ -5,11 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_types::{ClusterId, ServerId};
+use raft_types::{ClusterId, ServerId, is_valid_name};
 use rand::RngExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::calls::budget::ResponseBudgets;
 use super::calls::outstanding::Outstanding;
 use super::calls::receive::Receiver;
 use super::calls::send::WAITING_BYTES_MAX;
@@ -19,26 +20,29 @@ use super::handle::{Inner, Raft};
 use super::log_reads::cache_limit;
 use super::resume::{Resumed, log_gap_error, resume};
 use super::state::{Actor, Parts};
-use crate::config::{Config, DURATION_LIMIT, SnapshotSchedule};
+use crate::config::{Config, ConfigError, DURATION_LIMIT, SnapshotSchedule};
 use crate::core::{Input, Peer, RaftCore};
 use crate::error::StartError;
+use crate::recovery::{PEERS_FILE, recover_from_file};
 use crate::state_machine::StateMachine;
-use crate::storage::{LogStore, SnapshotStore};
+use crate::storage::{DataDirectory, LogOptions, LogStore, SnapshotStore};
 use crate::telemetry;
 use crate::transport::{CallHandler, Transport};
 
 /// Capacity of the queue of requests from other servers.
 const INBOX: usize = 1024;
 const LOG_CACHE_BYTES: usize = 16 << 20;
+const SNAPSHOTS_RETAINED: usize = 2;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Builds a server. A log store, a snapshot store and a transport are required.
+/// Builds a server. It needs a transport, and either a data directory or both stores.
 pub struct RaftBuilder {
     id: ServerId,
     state_machine: Box<dyn StateMachine>,
     config: Config,
     log_store: Option<Box<dyn LogStore>>,
     snapshots: Option<Arc<dyn SnapshotStore>>,
+    directory: Option<DataDirectory>,
     transport: Option<Arc<dyn Transport>>,
     executor: Executor,
     seed: Option<u64>,
@@ -76,6 +80,14 @@ impl RaftBuilder {
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
+        self
+    }
+
+    /// Keeps the log and two snapshots in this directory, in place of any other stores. If the directory has a
+    /// `peers.json`, the start first [recovers the cluster](crate::recovery) with it.
+    #[must_use]
+    pub fn data_directory(mut self, directory: DataDirectory) -> Self {
+        self.directory = Some(directory);
         self
     }
 
@@ -181,7 +193,7 @@ impl RaftBuilder {
     /// in use until it finishes.
     ///
     /// # Panics
-    /// If the log store, snapshot store or transport is missing, outside a tokio runtime, or if a store or
+    /// If a store or the transport is missing, outside a tokio runtime, or if a store or
     /// the state machine panics.
     pub async fn start(self) -> Result<Raft, StartError> {
         self.try_start().await.map_err(|failure| failure.error)
@@ -206,22 +218,38 @@ impl RaftBuilder {
 
     async fn launch(self) -> Result<Raft, StartFailure> {
         self.config.validate().map_err(StartFailure::new)?;
-        let mut log_store = self.log_store.expect("a log store is required");
-        let snapshots = self.snapshots.expect("a snapshot store is required");
         let transport = self.transport.expect("a transport is required");
+        let me = Peer { id: self.id, address: transport.local_address() };
+        check_names(&me).map_err(StartFailure::new)?;
         let mut state_machine = self.state_machine;
+        let (mut log_store, snapshots) = match self.directory {
+            Some(directory) => {
+                let id = me.id.clone();
+                let open = async move { (open_stores(directory, &id, &mut *state_machine), state_machine) };
+                let stores;
+                (stores, state_machine) =
+                    self.executor.run(open).await.expect("reading the disk does not panic");
+                stores.map_err(StartFailure::new)?
+            }
+            None => (
+                self.log_store.expect("a log store is required"),
+                self.snapshots.expect("a snapshot store is required"),
+            ),
+        };
 
-        let (store, config) = (Arc::clone(&snapshots), self.config.clone());
+        let (store, config, id) = (Arc::clone(&snapshots), self.config.clone(), me.id.clone());
         let cache_bytes = cache_limit(&config, self.log_cache_bytes);
         let read = move || {
-            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config, cache_bytes);
+            let resumed = match log_store.bind_id(&id) {
+                Ok(()) => resume(&mut *log_store, &*store, &mut *state_machine, &config, cache_bytes),
+                Err(error) => Err(error.into()),
+            };
             (log_store, state_machine, resumed)
         };
         self.executor.record(telemetry::register);
         let (log_store, state_machine, resumed) =
             self.executor.run(async move { read() }).await.expect("reading the disk does not panic");
 
-        let me = Peer { id: self.id, address: transport.local_address() };
         let seed = self.seed.unwrap_or_else(|| rand::rng().random());
         let (clock, mut effects) = (self.executor.clock().clone(), Vec::new());
         let loaded = resumed.and_then(|Resumed { persisted, applied, storage }| {
@@ -261,6 +289,7 @@ impl RaftBuilder {
             command_bytes_max: self.config.command_bytes_max,
             services: self.services,
             timeout: self.call_timeout,
+            response_budgets: ResponseBudgets::default(),
         };
         let call_handler = CallHandler::new(move |from, request| receiver.handle(from, request));
         transport.serve_calls(call_handler.clone());
@@ -296,6 +325,31 @@ impl RaftBuilder {
     }
 }
 
+fn check_names(me: &Peer) -> Result<(), ConfigError> {
+    for (name, text) in [("the server's id", me.id.as_str()), ("the server's address", me.address.as_str())] {
+        if text.is_empty() || !is_valid_name(text) {
+            return Err(ConfigError { name, bound: "1 to 1,024 bytes, without control characters" });
+        }
+    }
+    Ok(())
+}
+
+type Stores = (Box<dyn LogStore>, Arc<dyn SnapshotStore>);
+
+fn open_stores(
+    mut directory: DataDirectory,
+    id: &ServerId,
+    machine: &mut dyn StateMachine,
+) -> Result<Stores, StartError> {
+    let options = LogOptions::default();
+    if let Some(recovery) =
+        recover_from_file(&mut directory, id, options.clone(), SNAPSHOTS_RETAINED, machine)?
+    {
+        tracing::warn!("applied {PEERS_FILE}: {recovery}");
+    }
+    Ok((Box::new(directory.log(options)?), Arc::new(directory.snapshots(SNAPSHOTS_RETAINED)?)))
+}
+
 /// Signals that the server has stopped, even if its task panicked.
 struct StopSignal(watch::Sender<bool>);
 
@@ -315,6 +369,7 @@ impl Raft {
             config: Config::default(),
             log_store: None,
             snapshots: None,
+            directory: None,
             transport: None,
             executor: Executor::default(),
             seed: None,

@@ -153,11 +153,12 @@ impl Raft {
 
 /// # Create a cluster
 impl Raft {
-    /// Writes the first configuration of a new cluster. Call it on one server; the other members receive it.
+    /// Writes the first configuration of a new cluster. Call it on one server; the other members receive it. The first
+    /// election then waits for every voter, because an empty one cannot be told from one that has lost its disk.
     ///
-    /// Calling it on several servers with the same members also creates one cluster. Different members may
-    /// create several clusters, whose servers reject each other and report [`Observation::OtherCluster`]. A
-    /// server's data must be cleared before it can join another cluster.
+    /// Calling it on several servers with the same members also creates one cluster, and a quorum of those is enough.
+    /// Different members may create several clusters, whose servers reject each other and report
+    /// [`Observation::OtherCluster`]. A server's data must be cleared before it can join another cluster.
     ///
     /// # Errors
     /// See [`BootstrapError`]. Dropping the future does not undo the call.

@@ -96,6 +96,11 @@ impl Actor {
             && core.accepts_cluster(expected_peer)
             && core.superseded_by().is_none();
         let term = if has_data { core.term() } else { Term(0) };
-        responder.respond(Response::PreVote { term, granted: false, incarnation: core.incarnation() });
+        responder.respond(Response::PreVote {
+            term,
+            granted: false,
+            incarnation: core.incarnation(),
+            is_empty: false,
+        });
     }
 }

@@ -91,6 +91,11 @@ pub struct Metrics {
     pub restored_index: LogIndex,
     /// How far its log reached when it started. Only a restart raises it.
     pub start_index: LogIndex,
+    /// The first server with more than a first entry that called this one while its log was empty, since its start. That shows
+    /// that a cluster knows this id, so do not bootstrap another.
+    pub called_by: Option<Peer>,
+    /// On a leader, when it last knew the leader before it; `None` if it has known none since its start.
+    pub previous_leader_at: Option<Time>,
 }
 
 impl Metrics {
@@ -289,6 +294,8 @@ pub(super) fn collect_metrics(
         contested: core.is_contested(),
         log_read_stalled: core.is_fetch_stalled(),
         restored_index: core.restored_index(),
+        previous_leader_at: core.previous_leader_at(),
         start_index: core.start_index(),
+        called_by: None,
     }
 }

@@ -44,6 +44,7 @@ mod fences;
 
 mod actor;
 mod apply;
+mod apply_load;
 mod apply_schedule;
 mod digest_worker;
 mod disk;
@@ -61,6 +62,7 @@ mod shared_lease;
 mod snapshot_schedule;
 mod snapshot_worker;
 mod snapshots;
+mod staged_restore;
 mod state;
 mod stats;
 #[cfg(test)]

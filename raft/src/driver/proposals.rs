@@ -10,7 +10,8 @@ use super::queues::Command;
 use super::requests::replies::{Applied, ApplyReply, ProposalResult};
 use super::requests::waiters::{Client, Fence, Waiter};
 use super::state::Actor;
-use crate::core::{Input, Role};
+use crate::core::landmark::is_client_write;
+use crate::core::{EntryKind, Input, Role};
 use crate::error::ProposeError;
 use crate::telemetry;
 
@@ -74,6 +75,11 @@ impl Actor {
                     if client.fence.is_some_and(|fence| !self.is_within(fence)) =>
                 {
                     client.refuse(ProposeError::NotLeader { leader: self.core.leader().cloned() });
+                }
+                Command::Propose { ref extensions, .. }
+                    if self.is_apply_overloaded() && is_client_write(&EntryKind::Command, extensions) =>
+                {
+                    command.refuse(ProposeError::Overloaded);
                 }
                 Command::Propose { data, extensions, client } => {
                     self.flush_if_full(&mut batch, data.len() + extensions.len());

@@ -9,6 +9,7 @@ use super::requests::repair::{RepairCommand, RepairReply};
 use super::requests::replies::ApplyReply;
 use super::requests::restore::ExternalSnapshot;
 use super::requests::waiters::Client;
+use super::staged_restore::{Loaded, Staged};
 use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::{Entry, ExpectedPeer, Fetch, Peer, Request, RequestId, Sequence, SnapshotMeta, WriteId};
 use crate::error::{
@@ -33,6 +34,11 @@ pub(super) enum Command {
         reply: ApplyReply,
     },
     Read {
+        reply: oneshot::Sender<Result<LogIndex, ReadError>>,
+    },
+    /// Waits until an entry that the leader has committed is applied here.
+    AwaitApplied {
+        id: EntryId,
         reply: oneshot::Sender<Result<LogIndex, ReadError>>,
     },
     Entry {
@@ -130,6 +136,7 @@ impl Command {
             }
             Self::Restore(external) => drop(external.reply.send(Err(RestoreError::Stopped))),
             Self::Read { .. }
+            | Self::AwaitApplied { .. }
             | Self::Entry { .. }
             | Self::ResizeCache { .. }
             | Self::Verify { .. }
@@ -217,11 +224,16 @@ pub(super) enum Report {
     LogRewritten {
         result: Result<(), StorageError>,
     },
-    /// The attempt to store an external snapshot, such as a backup, has ended.
-    RestoreStored {
+    /// A backup is written to an unfinished snapshot.
+    RestoreStaged {
+        request: RequestId,
+        staged: Result<Staged, RestoreError>,
+    },
+    /// The state machine has tried to load a backup.
+    RestoreLoaded {
         request: RequestId,
         last: EntryId,
-        stored: RestoreOutcome,
+        loaded: Loaded,
     },
     /// A discarded snapshot was removed from the disk.
     SnapshotDiscarded {
@@ -236,16 +248,6 @@ pub(super) enum Report {
         last: EntryId,
         error: StorageError,
     },
-}
-
-/// The result of storing an external snapshot.
-pub(super) enum RestoreOutcome {
-    /// It is durable.
-    Durable(SnapshotMeta),
-    /// It was cancelled first.
-    Cancelled,
-    /// It could not be stored. It may still be on disk until it is removed.
-    Failed(RestoreError),
 }
 
 /// A leader's snapshot, after the attempt to store it.

@@ -48,22 +48,46 @@ pub(super) enum Reader {
     Lease(LeaseRead, oneshot::Sender<Result<LeaseRead, ReadError>>),
 }
 
-/// Pending reads, keyed by the index that must be applied first.
+impl Reader {
+    fn is_abandoned(&self) -> bool {
+        match self {
+            Self::Index(reply) => reply.is_closed(),
+            Self::Lease(_, reply) => reply.is_closed(),
+        }
+    }
+}
+
+/// Reads whose callers have given up are dropped after at least this many further reads. Each takes about 200 bytes.
+const SWEEP_AFTER_MIN: usize = 1024;
+
 #[derive(Default)]
-pub(super) struct Reads(BTreeMap<LogIndex, Vec<Reader>>);
+pub(super) struct Reads {
+    /// By the index that must be applied first.
+    waiting: BTreeMap<LogIndex, Vec<Reader>>,
+    /// How many more reads may arrive before the next sweep. That is as many as the last one kept, so it costs little per read.
+    until_sweep: usize,
+}
 
 impl Reads {
     pub(super) fn wait(&mut self, index: LogIndex, reader: Reader) {
-        self.0.entry(index).or_default().push(reader);
+        if self.until_sweep == 0 {
+            self.waiting.retain(|_, readers| {
+                readers.retain(|reader| !reader.is_abandoned());
+                !readers.is_empty()
+            });
+            self.until_sweep = SWEEP_AFTER_MIN.max(self.waiting.values().map(Vec::len).sum());
+        }
+        self.until_sweep -= 1;
+        self.waiting.entry(index).or_default().push(reader);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.waiting.is_empty()
     }
 
     /// Completes the reads whose index is applied.
     pub(super) fn serve(&mut self, applied: LogIndex) {
-        while let Some(first) = self.0.first_entry()
+        while let Some(first) = self.waiting.first_entry()
             && *first.key() <= applied
         {
             let (index, readers) = first.remove_entry();
@@ -79,8 +103,8 @@ impl Reads {
     /// Fails the reads up to `through`, because a snapshot replaces the state for which they were confirmed.
     /// If a user restored that snapshot, a quorum may not have it yet.
     pub(super) fn fail_through(&mut self, through: LogIndex) {
-        let later = self.0.split_off(&through.next());
-        for reader in std::mem::replace(&mut self.0, later).into_values().flatten() {
+        let later = self.waiting.split_off(&through.next());
+        for reader in std::mem::replace(&mut self.waiting, later).into_values().flatten() {
             match reader {
                 Reader::Index(reply) => drop(reply.send(Err(ReadError::Unconfirmed))),
                 Reader::Lease(_, reply) => drop(reply.send(Err(ReadError::Unconfirmed))),
@@ -90,6 +114,24 @@ impl Reads {
 
     /// Fails all reads as stopped.
     pub(super) fn abandon(&mut self) {
-        self.0.clear();
+        self.waiting.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn abandoned_reads_are_dropped_and_the_others_served() {
+        let mut reads = Reads::default();
+        let (reply, mut waiting) = oneshot::channel();
+        reads.wait(LogIndex(1), Reader::Index(reply));
+        for index in 0..20_000 {
+            reads.wait(LogIndex(index), Reader::Index(oneshot::channel().0));
+        }
+        assert!(reads.waiting.values().flatten().count() <= SWEEP_AFTER_MIN + 1);
+        reads.serve(LogIndex(1));
+        assert_eq!(waiting.try_recv(), Ok(Ok(LogIndex(1))));
     }
 }

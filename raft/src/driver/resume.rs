@@ -9,6 +9,7 @@ use super::rejoin;
 use crate::config::Config;
 use crate::core::{Persisted, Prefix, Promise, RestoreError, promise_of, summary};
 use crate::error::StartError;
+use crate::state_machine::ledger_guard::LedgerGuard;
 use crate::state_machine::persistence::{Persistence, RestoreFailure};
 use crate::state_machine::{SnapshotHeader, StateMachine};
 use crate::storage::{LazyLog, LogReader, LogStore, Origin, Recovered, SnapshotStore, StorageError};
@@ -52,6 +53,9 @@ pub(super) fn resume(
         }
     }
     let header = machine.snapshot_header();
+    LedgerGuard::default()
+        .check_entries(machine, &log.recent.entries)
+        .map_err(|_| StartError::NoLedgerWrapper)?;
     let (origin, persistence, applied) =
         prepare_from_intact(&log, snapshots, machine, header.as_deref(), config)?;
     let last = log.recent.last();

@@ -28,8 +28,8 @@ pub struct ElectionConfig {
     pub heartbeat_timeout: Duration,
     /// A candidate retries after this long, times a random factor of 1 to 2. Default 6 s.
     pub election_timeout: Duration,
-    /// A leader steps down after this long without responses from a majority. Default 12 s; at least
-    /// `heartbeat_timeout`. Two leaders may overlap by the difference between the two timeouts.
+    /// A leader steps down after this long without responses from a majority. Zero, the default, stands for
+    /// `heartbeat_timeout`. It cannot be shorter, and with a longer one, two leaders may overlap by the difference.
     pub leader_quorum_timeout: Duration,
     /// The request timeout. Default 3 s.
     pub network_timeout: Duration,
@@ -66,7 +66,7 @@ pub enum ElectionError {
 }
 
 impl ElectionConfig {
-    /// Creates a configuration with the defaults of the Go library mailgun/holster.
+    /// Creates a configuration with the defaults of the Go library mailgun/holster, except that leaders do not overlap.
     pub fn new(id: impl Into<String>, peers: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             id: id.into(),
@@ -74,9 +74,13 @@ impl ElectionConfig {
             minimum_quorum: 0,
             heartbeat_timeout: Duration::from_secs(6),
             election_timeout: Duration::from_secs(6),
-            leader_quorum_timeout: Duration::from_secs(12),
+            leader_quorum_timeout: Duration::ZERO,
             network_timeout: Duration::from_secs(3),
         }
+    }
+
+    pub(super) const fn quorum_timeout(&self) -> Duration {
+        if self.leader_quorum_timeout.is_zero() { self.heartbeat_timeout } else { self.leader_quorum_timeout }
     }
 
     pub(super) fn validate(&self) -> Result<(), ElectionError> {
@@ -84,7 +88,7 @@ impl ElectionConfig {
         let timeouts = [
             ("heartbeat_timeout", self.heartbeat_timeout),
             ("election_timeout", self.election_timeout),
-            ("leader_quorum_timeout", self.leader_quorum_timeout),
+            ("leader_quorum_timeout", self.quorum_timeout()),
             ("network_timeout", self.network_timeout),
         ];
         for (name, timeout) in timeouts {
@@ -92,7 +96,7 @@ impl ElectionConfig {
                 return Err(ConfigError { name, bound: "10 ms to 365 days" }.into());
             }
         }
-        if self.leader_quorum_timeout < self.heartbeat_timeout {
+        if self.quorum_timeout() < self.heartbeat_timeout {
             let bound = "at least heartbeat_timeout";
             return Err(ConfigError { name: "leader_quorum_timeout", bound }.into());
         }

@@ -294,7 +294,7 @@ impl ElectionCore {
 
     fn leadership_deadline(&self, leader_state: &LeaderState) -> Time {
         let contact = self.quorum_contact(leader_state).unwrap_or(Time::ZERO);
-        contact.max(leader_state.since) + self.config.leader_quorum_timeout
+        contact.max(leader_state.since) + self.config.quorum_timeout()
     }
 
     fn run_leader_timers(&mut self) {

@@ -2,8 +2,8 @@
 //!
 //! [`ElectionCore`] is the state machine and `Election` (feature `tokio`) drives it. It uses the messages of
 //! the `election` package of [mailgun/holster](https://github.com/mailgun/holster); that compatibility is
-//! tested only against a model of holster. During a network partition there may be two leaders, by default
-//! for up to six seconds. The examples `election` and `only_on_leader` are complete programs.
+//! tested only against a model of holster. By default there is one leader at a time, also during a network
+//! partition. The examples `election` and `only_on_leader` are complete programs.
 //!
 //! ```
 //! # #[cfg(feature = "tokio")] mod example {
@@ -12,8 +12,7 @@
 //!
 //! /// Every server calls this. The job runs on the one that leads.
 //! async fn clean_up_every_minute(id: &str, peers: Vec<String>, network: impl ElectionRpc) {
-//!     let mut config = ElectionConfig::new(id, peers);
-//!     config.leader_quorum_timeout = config.heartbeat_timeout; // leaderships never overlap
+//!     let config = ElectionConfig::new(id, peers);
 //!     let election = Election::start(config, network).expect("a list of peers with this server in it");
 //!     loop {
 //!         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -30,9 +29,8 @@
 //!
 //! # Leadership overlap
 //!
-//! During a network partition, two servers can lead simultaneously for `leader_quorum_timeout` minus
-//! `heartbeat_timeout`: up to 6 s by default. Equal timeouts prevent this split brain, but a leader then steps down
-//! sooner when responses are late or most peers have just started.
+//! Leaderships overlap only if `leader_quorum_timeout` is set above `heartbeat_timeout`, and then by at most the difference.
+//! A leader then keeps leading for longer when responses are late.
 //!
 //! This bound assumes:
 //!

@@ -80,8 +80,10 @@ struct TestServer {
 
 impl TestServer {
     fn of_three() -> Self {
-        let config = ElectionConfig { minimum_quorum: 2, ..ElectionConfig::new("n1", ["n1", "n2", "n3"]) };
-        Self::new(config, 1)
+        let config = ElectionConfig::new("n1", ["n1", "n2", "n3"]);
+        // As in holster, so that the two timeouts can be told apart.
+        let leader_quorum_timeout = Duration::from_secs(12);
+        Self::new(ElectionConfig { minimum_quorum: 2, leader_quorum_timeout, ..config }, 1)
     }
 
     fn new(config: ElectionConfig, seed: u64) -> Self {
@@ -91,7 +93,11 @@ impl TestServer {
 
     /// A server that has just sent its vote requests.
     fn candidate() -> Self {
-        let mut server = Self::of_three();
+        Self::of_three().campaigning()
+    }
+
+    fn campaigning(self) -> Self {
+        let mut server = self;
         while !server.effects.iter().any(|effect| matches!(effect, Effect::Send { .. })) {
             server.now = server.core.next_wake();
             server.step(Input::Tick);
@@ -101,7 +107,11 @@ impl TestServer {
 
     /// The leader of term 1, whose first heartbeat `n2` has just acknowledged.
     fn leader() -> Self {
-        let mut server = Self::candidate();
+        Self::candidate().elected()
+    }
+
+    fn elected(self) -> Self {
+        let mut server = self;
         server.receive("n2", server.now, vote("n2", 1));
         assert_eq!(server.core.leader_term(), None);
         server.receive("n2", server.now, heartbeat_ack("n2", 1));
@@ -299,6 +309,13 @@ fn leader_sends_three_heartbeats_per_timeout_until_its_quorum_is_lost() {
     server.advance(1);
     assert_eq!((server.sent_heartbeats(), server.core.leader_term()), (true, Some(1)));
     assert_eq!([9999, 1].map(|millis| server.advance(millis)), [Role::Leader, Role::Follower]);
+}
+
+#[test]
+fn by_default_leader_steps_down_before_its_followers_promise_ends() {
+    let mut server =
+        TestServer::new(ElectionConfig::new("n1", ["n1", "n2", "n3"]), 1).campaigning().elected();
+    assert_eq!([server.advance(5_999), server.advance(1)].map(|role| role == Role::Leader), [true, false]);
 }
 
 #[test]

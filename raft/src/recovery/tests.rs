@@ -67,6 +67,7 @@ fn fill(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) {
         configuration: three_voters(),
         configuration_index: LogIndex(1),
         size: 0,
+        annex: Default::default(),
     };
     let mut sink = snapshots.create(&meta).expect("no injected fault");
     sink.write_all(b"command 2\ncommand 3\ncommand 4").expect("no injected fault");
@@ -219,6 +220,7 @@ fn m16_ordinary_snapshot_is_not_mistaken_for_recovery() {
             configuration,
             configuration_index: LogIndex(9),
             size: 0,
+            annex: Default::default(),
         };
         let mut sink = snapshots.create(&meta).expect("in-memory I/O");
         sink.write_all(ALL_COMMANDS.join("\n").as_bytes()).expect("in-memory I/O");
@@ -269,6 +271,7 @@ fn stale_snapshot_is_ignored() {
         configuration: three_voters(),
         configuration_index: LogIndex(1),
         size: 0,
+        annex: Default::default(),
     };
     let mut sink = snapshots.create(&meta).expect("in-memory I/O");
     sink.write_all(b"late").expect("in-memory I/O");
@@ -289,6 +292,7 @@ fn log_superseded_by_snapshot_is_not_applied() {
         configuration: three_voters(),
         configuration_index: LogIndex(1),
         size: 0,
+        annex: Default::default(),
     };
     let mut sink = snapshots.create(&meta).expect("in-memory I/O");
     sink.write_all(b"leader state").expect("in-memory I/O");
@@ -435,8 +439,13 @@ fn recovery_uses_snapshot_that_supersedes_abandoned_restore() {
     log.write(&[Write { id: WriteId(2), reset_to: Some(local_restore), ..Write::default() }])
         .expect("no injected fault");
     let last = EntryId::new(5, 6);
-    let meta =
-        SnapshotMeta { last, configuration: three_voters(), configuration_index: LogIndex(1), size: 0 };
+    let meta = SnapshotMeta {
+        last,
+        configuration: three_voters(),
+        configuration_index: LogIndex(1),
+        size: 0,
+        annex: Default::default(),
+    };
     let mut sink = snapshots.create(&meta).expect("no injected fault");
     sink.write_all(b"command 2").expect("no injected fault");
     sink.finish().expect("no injected fault");

@@ -10,9 +10,8 @@ use rand::RngExt;
 use thiserror::Error;
 
 use super::{Header, Reply};
-use crate::core::Peer;
 use crate::driver::{Applied, Raft};
-use crate::error::{CallError, ProposeError};
+use crate::error::ProposeError;
 
 /// How often a command is sent to the leader while its outcome is unknown.
 const ATTEMPTS_MAX: usize = 4;
@@ -45,9 +44,15 @@ pub enum SessionError {
     /// The text is not a session's token. Nothing was changed; a retry fails again.
     #[error("not a session token")]
     InvalidToken,
-    /// A member has not shown that it can close sessions. Nothing was changed, and the session is evicted in time.
-    #[error("the session stays open, because every member must respond and run release 0.1.6 or later: {0}")]
-    NotClosed(CallError),
+    /// The token was already used for another command, which **was applied**. This one was not, and a retry fails again.
+    /// The session has moved on, so a new request, or its present token, can send the command.
+    #[error(
+        "this command was not applied: its token was already used for another command, which was; send it with the next token"
+    )]
+    NumberUsed {
+        /// The response to that command, unless it was too large to cache.
+        earlier: Option<Bytes>,
+    },
 }
 
 /// The response to a session request.
@@ -57,13 +62,16 @@ pub struct SessionResponse {
     pub id: EntryId,
     /// The state machine's response.
     pub response: Bytes,
+    /// As [`Applied::applied_locally`].
+    pub applied_locally: bool,
 }
 
 /// A client of a cluster whose state machine is a [`super::SessionStateMachine`]; not tied to a server.
 ///
 /// `to_string` stores it as a *token*, and `parse` resumes it, on any server. So a client in another process can hold the
 /// session. It sends its token with each command, and gets the next one with the response. To retry, it sends the same
-/// command with the same token.
+/// command with the same token. To give up on a command instead, it sends the next one with that token. If the first was
+/// applied after all, it gets [`SessionError::NumberUsed`], and the session then has the token with which to go on.
 ///
 /// ```
 /// use raft::sessions::{Session, SessionError};
@@ -171,21 +179,9 @@ impl Session {
 
     /// Closes the session, on any server, so that it evicts no other. Its later requests fail as expired. A retry is safe.
     ///
-    /// Release 0.1.5 would keep the session, so every member is asked first. Before you roll a server back to that release,
-    /// stop closing sessions and take a snapshot there.
-    ///
     /// # Errors
     /// See [`SessionError`]. Dropping the future may leave the session open.
     pub async fn close(&self, raft: &Raft) -> Result<(), SessionError> {
-        let members = raft.configuration().configuration;
-        if members.is_empty() {
-            let cause = "this server does not know the members yet".to_owned();
-            return Err(SessionError::NotClosed(CallError::Unavailable { cause }));
-        }
-        for member in members.all_servers() {
-            let member = Peer { id: member.id.clone(), address: member.address.clone() };
-            raft.call_server(&member, "", "").await.map_err(SessionError::NotClosed)?;
-        }
         let header = Header::Close { session: self.id, nonce: self.nonce }.encode();
         let applied = propose_repeatedly(raft, Bytes::new(), header, &Attempts::default()).await?;
         match Reply::decode(&applied.response) {
@@ -212,9 +208,9 @@ impl SessionRequest<'_> {
     /// See [`SessionError`]. An error describes only this attempt, so that it can name the leader;
     /// [`SessionRequest::may_be_applied`] covers all. Cancel safe: it may be dropped and called again.
     pub async fn send(&self, raft: &Raft) -> Result<SessionResponse, SessionError> {
-        let Applied { id, response } =
+        let Applied { id, response, applied_locally } =
             self.attempts.make(raft.propose_with(self.command.clone(), self.extensions())).await?;
-        Ok(SessionResponse { id, response: Self::decode(&response)? })
+        Ok(SessionResponse { id, response: Self::decode(&response)?, applied_locally })
     }
 
     /// Like [`SessionRequest::send`], on any server. Unlike [`Raft::propose_to_leader`], it also repeats an attempt whose
@@ -224,9 +220,9 @@ impl SessionRequest<'_> {
     /// # Errors
     /// See [`SessionError`]. Cancel safe: it may be dropped and called again.
     pub async fn send_to_leader(&self, raft: &Raft) -> Result<SessionResponse, SessionError> {
-        let Applied { id, response } =
+        let Applied { id, response, applied_locally } =
             propose_repeatedly(raft, self.command.clone(), self.extensions(), &self.attempts).await?;
-        Ok(SessionResponse { id, response: Self::decode(&response)? })
+        Ok(SessionResponse { id, response: Self::decode(&response)?, applied_locally })
     }
 
     /// Returns whether any call of [`send`](Self::send) or [`send_to_leader`](Self::send_to_leader) may have applied it. That
@@ -253,6 +249,7 @@ impl SessionRequest<'_> {
             Some(Reply::Done(response)) => Ok(response),
             Some(Reply::Expired) => Err(SessionError::Expired),
             Some(Reply::Superseded) => Err(SessionError::Overtaken),
+            Some(Reply::NumberUsed(earlier)) => Err(SessionError::NumberUsed { earlier }),
             Some(Reply::NotCached) => Err(SessionError::AnswerNotKept),
             Some(Reply::Opened(_) | Reply::Malformed) | None => Err(SessionError::NoSessions),
         }

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! "RSr1"           index:u64le of the checkpoint that these records belong to
-//! "RSr1" id:u64le  one session, as in a snapshot but without the id
+//! "RSr1" id:u64le  one session, as in a snapshot but without the id; then the checksum of its last command, u32le, if known
 //! ```
 
 use std::collections::BTreeSet;
 use std::io;
+use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use raft_types::LogIndex;
@@ -28,7 +29,12 @@ impl Table {
             let Some(value) = value else { continue };
             match &key[PREFIX.len()..] {
                 [] => index = LogIndex(u64::from_le_bytes(take(&mut &*value)?)),
-                mut id => table.insert(u64::from_le_bytes(take(&mut id)?), SessionState::read(&mut &*value)?),
+                mut id => {
+                    let mut rest = &*value;
+                    let state = SessionState::read(&mut rest)?;
+                    let checksum = rest.first_chunk().and_then(|it| NonZeroU32::new(u32::from_le_bytes(*it)));
+                    table.insert(u64::from_le_bytes(take(&mut id)?), SessionState { checksum, ..state });
+                }
             }
         }
         // At index 0 the state is empty or about to be restored.
@@ -44,11 +50,14 @@ impl Table {
     /// Adds the sessions that changed since the last checkpoint.
     pub(super) fn add_changes_to(&mut self, checkpoint: &mut Checkpoint) -> io::Result<()> {
         for id in self.changed.replace(BTreeSet::new()).unwrap_or_default() {
-            let mut value = Vec::new();
-            let written = self.sessions.get(&id).map(|session| session.write(&mut value)).transpose()?;
-            checkpoint
-                .records
-                .insert([PREFIX, &id.to_le_bytes()].concat().into(), written.map(|()| value.into()));
+            let mut record = None;
+            if let Some(session) = self.sessions.get(&id) {
+                let mut value = Vec::new();
+                session.write(&mut value)?;
+                value.extend(session.checksum.iter().flat_map(|checksum| checksum.get().to_le_bytes()));
+                record = Some(value.into());
+            }
+            checkpoint.records.insert([PREFIX, &id.to_le_bytes()].concat().into(), record);
         }
         let index = Bytes::copy_from_slice(&checkpoint.applied.index.0.to_le_bytes());
         checkpoint.records.insert(Bytes::from_static(PREFIX), Some(index));

@@ -67,6 +67,25 @@ fn duplicate_request_gets_cached_response() {
 }
 
 #[test]
+fn other_command_under_a_used_number_is_refused_unless_its_checksum_is_lost() {
+    let other = |index| entry(index, Header::Request { session: 1, nonce: NONCE, number: 1 }, "other");
+    let refusal = Reply::NumberUsed(Some("0".into()));
+    let mut machine = SessionStateMachine::new(Journal::default());
+    let replies = apply(&mut machine, &[entry(1, OPEN, ""), request(2, 1, 1), other(3), request(4, 1, 1)]);
+    assert_eq!(replies[1..], [done("0"), refusal.clone(), done("0")]);
+
+    let mut snapshot = Vec::new();
+    machine.snapshot()(&mut snapshot).unwrap();
+    for (annex, expected) in [(machine.snapshot_annex(), refusal), (Bytes::new(), done("0"))] {
+        let mut restored = SessionStateMachine::new(Journal::default());
+        restored.restore(&mut &snapshot[..]).unwrap();
+        restored.restore_annex(&annex);
+        assert_eq!(apply(&mut restored, &[other(5)]), [expected]);
+        assert_eq!(restored.inner, machine.inner);
+    }
+}
+
+#[test]
 fn plain_entries_pass_and_malformed_headers_are_rejected() {
     let mut machine = SessionStateMachine::new(Journal::default());
     let plain = Entry::new(EntryId::new(1, 1), EntryKind::Command, Bytes::from_static(b"plain"));
@@ -223,8 +242,10 @@ proptest! {
             if restart {
                 let mut bytes = Vec::new();
                 machine.snapshot()(&mut bytes).expect("in-memory I/O");
+                let annex = machine.snapshot_annex();
                 machine = SessionStateMachine::with_limits(Journal::default(), limits);
                 machine.restore(&mut &bytes[..]).expect("a valid snapshot");
+                machine.restore_annex(&annex);
             }
         }
         prop_assert_eq!(&responses, &expected);

@@ -1,13 +1,17 @@
 //! Applies commands and snapshots so that the next start can tell what the state machine holds.
 
-use std::io;
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use raft_types::EntryId;
 
-use super::{Checkpoint, StateMachine};
+use super::ledger_guard::LedgerGuard;
+use super::{Checkpoint, SnapshotWriter, StateMachine};
 use crate::core::{Entry, SnapshotMeta};
 use crate::storage::{SnapshotStore, StorageError};
+
+/// A snapshot's metadata is read as a whole, so a longer annex is dropped.
+const ANNEX_BYTES_MAX: usize = 4 << 20;
 
 /// What a state machine keeps across a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +44,31 @@ impl Persistence {
         snapshots: &dyn SnapshotStore,
         meta: &SnapshotMeta,
     ) -> Result<(), RestoreFailure> {
-        let (_, mut state) = snapshots.open(meta.last).map_err(RestoreFailure::Store)?;
+        let (stored, mut state) = snapshots.open(meta.last).map_err(RestoreFailure::Store)?;
+        self.load(machine, snapshots, &mut state, &stored.annex)?;
+        self.adopt(machine, meta).map_err(RestoreFailure::Machine)
+    }
+
+    /// Replaces the state, which no start trusts until it is adopted.
+    pub(crate) fn load(
+        self,
+        machine: &mut dyn StateMachine,
+        snapshots: &dyn SnapshotStore,
+        state: &mut dyn Read,
+        annex: &[u8],
+    ) -> Result<(), RestoreFailure> {
+        let start = LedgerGuard::default().check_snapshot(machine, state).map_err(RestoreFailure::Machine)?;
         snapshots.clear_applied().map_err(RestoreFailure::Store)?;
         self.commit(machine, EntryId::default())
-            .and_then(|()| machine.restore(&mut *state))
-            .and_then(|()| self.commit(machine, meta.last))
+            .and_then(|()| machine.restore(&mut start.as_slice().chain(state)))
             .map_err(RestoreFailure::Machine)?;
+        machine.restore_annex(annex);
+        Ok(())
+    }
+
+    /// Makes the loaded state that of this snapshot.
+    pub(crate) fn adopt(self, machine: &mut dyn StateMachine, meta: &SnapshotMeta) -> io::Result<()> {
+        self.commit(machine, meta.last)?;
         machine.configuration_committed(meta.configuration_index, &meta.configuration);
         Ok(())
     }
@@ -59,6 +82,12 @@ impl Persistence {
             tracing::warn!(%error, "cannot mark the snapshot as applied; the next start restores it");
         }
     }
+}
+
+/// Captures the state, for a snapshot with the returned metadata.
+pub(crate) fn capture(machine: &dyn StateMachine, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotWriter) {
+    let annex = Some(machine.snapshot_annex()).filter(|annex| annex.len() <= ANNEX_BYTES_MAX);
+    (SnapshotMeta { annex: annex.unwrap_or_default(), ..meta }, machine.snapshot())
 }
 
 /// Applies commands and checks that each has a response.

@@ -18,37 +18,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_types::ServerId;
-use serde::{Deserialize, Serialize};
 
-use super::fs::{
-    FileSystem, LockGuard, StdFileSystem, also_lock_directory, is_store_entry, read_file, replace_file,
-};
+use super::fs::{FileSystem, LockGuard, StdFileSystem, also_lock_directory, is_store_entry};
+use super::identity::{self, Identity};
 use super::{FileLog, FileSnapshots, LogOptions, Scrubber, SnapshotStore, StorageError};
 use crate::core::SnapshotMeta;
 
-const MAGIC: &str = "raft data directory";
-const FORMAT: u32 = 1;
 /// Names allowed in a directory that counts as empty: our own initial files, and `lost+found` from mkfs.
 const IGNORED: [&str; 4] = ["lock", "lock.unshared.tmp", "identity.tmp", "lost+found"];
 /// The directories of the stores, in the order in which a repair replaces them.
 const STORES: [&str; 2] = ["snapshots", "log"];
 /// An empty file that passes for the last segment, so that every release finds the log damaged while it exists.
 const REPLACING: &str = "09999999999999999999.log";
-const IDENTITY_BYTES_MAX: u64 = 64 << 10;
-
-/// The identity file, a JSON object. Unknown fields can only come from a newer format, which has a higher
-/// `format` number.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Identity {
-    magic: String,
-    format: u32,
-    /// The owning server, set by [`DataDirectory::bind_id`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    server: Option<String>,
-    /// The log has been created, so a missing log means corruption.
-    #[serde(default)]
-    log: bool,
-}
 
 /// A server's data directory, locked.
 ///
@@ -114,10 +95,7 @@ impl DataDirectory {
             .ok_or_else(|| StorageError::Locked { path: lock_path.display().to_string() })?
             .into();
         // Read under the lock: another process may have just created the file.
-        let identity = match read_identity(fs.as_ref(), &path.join("identity"))? {
-            Some(identity) => identity,
-            None => Identity { magic: MAGIC.to_owned(), format: FORMAT, server: None, log: false },
-        };
+        let identity = identity::read(fs.as_ref(), &path)?.unwrap_or_default();
         let scrubber = Scrubber::new(Arc::clone(&fs), path.clone());
         let mut directory = Self { fs, path, identity, lock, scrubber };
         // A killed process may have left unsynced directory entries.
@@ -139,7 +117,7 @@ impl DataDirectory {
     /// # Errors
     /// As [`DataDirectory::open`], for an identity file that cannot be read.
     pub fn owner(path: impl AsRef<Path>) -> Result<Option<ServerId>, StorageError> {
-        let identity = read_identity(StdFileSystem::shared().as_ref(), &path.as_ref().join("identity"))?;
+        let identity = identity::read(StdFileSystem::shared().as_ref(), path.as_ref())?;
         Ok(identity.and_then(|identity| identity.server).as_deref().map(ServerId::from))
     }
 
@@ -153,29 +131,21 @@ impl DataDirectory {
         Arc::clone(&self.fs)
     }
 
-    /// Returns the owning server, if [`DataDirectory::bind_id`] has set one.
+    /// Returns the owning server, if the directory had one when it was opened or [bound](DataDirectory::bind_id).
     #[must_use]
     pub fn server_id(&self) -> Option<ServerId> {
         self.identity.server.as_deref().map(ServerId::from)
     }
 
-    /// Binds the directory to a server ID. The first call is permanent; later calls must pass the same ID.
+    /// Binds the directory to a server ID. The first call is permanent; later calls must pass the same ID. A server
+    /// does this by itself when it starts on the directory's log.
     ///
     /// # Errors
     /// [`StorageError::Foreign`] when it belongs to another server; nothing was changed. [`StorageError::Io`]
     /// when the id could not be stored.
     pub fn bind_id(&mut self, id: &ServerId) -> Result<(), StorageError> {
-        match &self.identity.server {
-            Some(owner) if owner == id.as_str() => Ok(()),
-            Some(owner) => Err(StorageError::Foreign {
-                path: self.path.display().to_string(),
-                detail: format!("it belongs to server {owner}, not to {id}"),
-            }),
-            None => {
-                let identity = Identity { server: Some(id.as_str().to_owned()), ..self.identity.clone() };
-                self.save(identity)
-            }
-        }
+        self.identity = identity::bind(self.fs.as_ref(), &self.path, id)?;
+        Ok(())
     }
 
     /// Opens the log, which must be recovered before use. The first call creates it; after that, a missing
@@ -189,7 +159,9 @@ impl DataDirectory {
         if !self.identity.log {
             self.create_subdirectory(&path)?;
             log.initialise()?;
-            self.save(Identity { log: true, ..self.identity.clone() })?;
+            let mut identity = self.identity.clone();
+            identity.log = true;
+            self.save(identity)?;
         }
         Ok(log.existing(Arc::clone(&self.lock), self.scrubber.segments.clone()))
     }
@@ -290,11 +262,7 @@ impl DataDirectory {
     }
 
     fn save(&mut self, identity: Identity) -> Result<(), StorageError> {
-        let path = self.path.join("identity");
-        let failed = |error| StorageError::io("write", path.display(), error);
-        let mut text = serde_json::to_string(&identity).map_err(|error| failed(error.into()))?;
-        text.push('\n');
-        replace_file(self.fs.as_ref(), &path, text.as_bytes()).map_err(failed)?;
+        identity::write(self.fs.as_ref(), &self.path, &identity)?;
         self.identity = identity;
         Ok(())
     }
@@ -327,29 +295,6 @@ pub(super) fn sync_parents(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn read_identity(fs: &dyn FileSystem, path: &Path) -> Result<Option<Identity>, StorageError> {
-    let failed = |error| StorageError::io("read", path.display(), error);
-    let foreign = |detail: String| StorageError::Foreign { path: path.display().to_string(), detail };
-    match fs.file_len(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed(error)),
-        Ok(length) if length > IDENTITY_BYTES_MAX => {
-            return Err(foreign(format!("the identity file is too large ({length} bytes)")));
-        }
-        Ok(_) => {}
-    }
-    let bytes = read_file(fs, path).map_err(failed)?;
-    let identity: Identity = serde_json::from_slice(&bytes)
-        .map_err(|error| foreign(format!("cannot parse the identity file: {error}")))?;
-    if identity.magic != MAGIC {
-        return Err(foreign(format!("the identity file has the wrong magic {:?}", identity.magic)));
-    }
-    if identity.format != FORMAT {
-        return Err(foreign(format!("format {}; this program supports format {FORMAT}", identity.format)));
-    }
-    Ok(Some(identity))
 }
 
 #[cfg(test)]

@@ -216,6 +216,10 @@ impl io::Write for MemorySink {
 }
 
 impl SnapshotSink for MemorySink {
+    fn read_back(&mut self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        Ok(Some(Box::new(io::Cursor::new(self.state.clone()))))
+    }
+
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError> {
         let Self { store, mut meta, state } = *self;
         meta.size = state.len() as u64;

@@ -61,6 +61,7 @@
 mod directory;
 mod fs;
 mod hard_links;
+mod identity;
 mod lazy;
 mod memory;
 mod pacer;
@@ -74,7 +75,7 @@ mod wal;
 use std::fmt;
 use std::io;
 
-use raft_types::{EntryId, LogIndex, Term};
+use raft_types::{EntryId, LogIndex, ServerId, Term};
 
 use crate::core::{Entry, FetchError, HardState, SnapshotMeta, Write};
 use crate::fence;
@@ -95,6 +96,15 @@ pub use wal::{FileLog, LogOptions};
 /// An error from [`LogStore::write`] poisons the store: the on-disk state is unknown, so no later write may
 /// be acknowledged. The driver does not write again unless [`LogStore::may_try_again`] returns true.
 pub trait LogStore: Send + 'static {
+    /// Records which server owns the store, at every start. Does nothing by default; a wrapper forwards it.
+    ///
+    /// # Errors
+    /// It belongs to another server, whose votes and acknowledgements are not this one's.
+    fn bind_id(&mut self, id: &ServerId) -> Result<(), StorageError> {
+        let _ = id;
+        Ok(())
+    }
+
     /// Loads the persisted state. Called once, before any write.
     ///
     /// # Errors
@@ -377,6 +387,15 @@ pub trait SnapshotSink: io::Write + Send {
     /// # Errors
     /// The disk is full or failing; the snapshot is then discarded.
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError>;
+
+    /// Returns a reader of what has been written so far. With it, the leader [loads a backup](crate::Raft::restore) that no
+    /// restart can find yet. If it returns `None`, the default, the leader keeps a copy of the backup in memory.
+    ///
+    /// # Errors
+    /// The disk is full or failing.
+    fn read_back(&mut self) -> io::Result<Option<Box<dyn io::Read + Send>>> {
+        Ok(None)
+    }
 }
 
 /// An error from a log or snapshot store.

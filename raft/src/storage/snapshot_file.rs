@@ -567,6 +567,12 @@ impl Write for FileSink {
 }
 
 impl SnapshotSink for FileSink {
+    fn read_back(&mut self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        self.flush_buffer()?;
+        let path = self.unfinished.clone().unwrap_or_default().join("state.bin");
+        Ok(Some(Box::new(BufReader::with_capacity(BUFFER, self.store.fs.reader(&path)?))))
+    }
+
     fn finish(mut self: Box<Self>) -> Result<SnapshotMeta, StorageError> {
         let unfinished = self.unfinished.clone().unwrap_or_default();
         let meta = self

@@ -529,6 +529,14 @@ fn remove_segment(fs: &dyn FileSystem, path: &Path) {
 }
 
 impl LogStore for FileLog {
+    fn bind_id(&mut self, id: &raft_types::ServerId) -> Result<(), StorageError> {
+        // Only the log of a data directory has an owner.
+        match self.directory.parent().filter(|_| self.must_exist) {
+            Some(data) => super::identity::bind(self.fs.as_ref(), data, id).map(drop),
+            None => Ok(()),
+        }
+    }
+
     fn recover(&mut self) -> Result<Recovered, StorageError> {
         self.recover_lazily(usize::MAX)?.load()
     }

@@ -104,6 +104,10 @@ pub struct Faulty<S> {
 }
 
 impl<S: LogStore> LogStore for Faulty<S> {
+    fn bind_id(&mut self, id: &raft_types::ServerId) -> Result<(), StorageError> {
+        self.store.bind_id(id)
+    }
+
     fn recover(&mut self) -> Result<Recovered, StorageError> {
         self.faults.check_stored(Operation::Recover)?;
         self.store.recover()
@@ -215,6 +219,10 @@ impl io::Write for FaultySink {
 }
 
 impl SnapshotSink for FaultySink {
+    fn read_back(&mut self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        self.sink.read_back()
+    }
+
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError> {
         self.faults.check_stored(Operation::FinishSnapshot)?;
         self.sink.finish()

@@ -287,6 +287,7 @@ impl Local {
             configuration_index: meta.configuration_index.0,
             size: i64::try_from(meta.size).unwrap_or(i64::MAX),
             checksum,
+            annex: Some(meta.annex.clone()).filter(|annex| !annex.is_empty()),
         }
     }
 
@@ -312,11 +313,13 @@ impl Local {
                 peers: None,
                 granted,
             }),
-            Response::PreVote { term, granted, .. } => ResponseBody::RequestPreVote(RequestPreVoteResponse {
-                header: header(),
-                term: term.0,
-                granted,
-            }),
+            Response::PreVote { term, granted, is_empty, .. } => {
+                ResponseBody::RequestPreVote(RequestPreVoteResponse {
+                    header: Header { is_empty, ..header() },
+                    term: term.0,
+                    granted,
+                })
+            }
             Response::InstallSnapshot { term, success, .. } => {
                 ResponseBody::InstallSnapshot(InstallSnapshotResponse {
                     header: Header { incarnation, ..Header::default() },
@@ -596,6 +599,7 @@ fn install_snapshot(request: InstallSnapshotRequest, limits: &Limits) -> Result<
         configuration: configuration.with_history(history),
         configuration_index: LogIndex(number(request.configuration_index, "configuration index")?),
         size,
+        annex: request.annex.as_ref().map(|annex| Bytes::copy_from_slice(annex)).unwrap_or_default(),
     };
     Ok(Request::InstallSnapshot { term: term(request.term)?, meta })
 }
@@ -625,6 +629,7 @@ pub(crate) fn read_response(
                 term: Term(term.0.saturating_sub(1)),
                 granted: true,
                 incarnation,
+                is_empty: false,
             });
         }
         return Err(InvalidMessage::PeerError(printable(&frame.error)));
@@ -645,7 +650,8 @@ pub(crate) fn read_response(
         }
         ResponseBody::RequestPreVote(body) => {
             let incarnation = Incarnation(body.header.incarnation);
-            (body.header, Response::PreVote { term: term(body.term)?, granted: body.granted, incarnation })
+            let (granted, is_empty) = (body.granted, body.header.is_empty);
+            (body.header, Response::PreVote { term: term(body.term)?, granted, incarnation, is_empty })
         }
         // An offset is valid only in the interim response, never in the final one.
         ResponseBody::InstallSnapshot(InstallSnapshotResponse { offset: Some(_), .. }) => {

@@ -17,14 +17,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use raft_types::{ServerAddress, ServerId};
-use rand::seq::SliceRandom;
 #[cfg(feature = "tls")]
 use tokio::io::AsyncReadExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
 use super::SendError;
+use super::connect::Connector;
 use crate::core::Peer;
 
 pub(super) type ReadHalf = Box<dyn AsyncRead + Send + Sync + Unpin>;
@@ -209,6 +209,7 @@ pub struct TcpLayer {
     bound: SocketAddr,
     /// Shared, so that a shutdown closes it at once and the port can be bound again right after.
     listener: Arc<Mutex<Option<TcpListener>>>,
+    connector: Connector,
 }
 
 impl TcpLayer {
@@ -219,7 +220,7 @@ impl TcpLayer {
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let bound = listener.local_addr()?;
-        Ok(Self { bound, listener: Arc::new(Mutex::new(Some(listener))) })
+        Ok(Self { bound, listener: Arc::new(Mutex::new(Some(listener))), connector: Connector::default() })
     }
 
     fn listener(&self) -> MutexGuard<'_, Option<TcpListener>> {
@@ -250,15 +251,8 @@ impl StreamLayer for TcpLayer {
     }
 
     fn dial(&self, to: &Peer) -> Handshake {
-        let Peer { id, address } = to.clone();
-        Box::pin(async move {
-            let mut addresses = Vec::from_iter(lookup_host(address.as_str()).await?);
-            // The name may stand for several servers, of which the first that accepts cannot help.
-            if id.as_str().is_empty() {
-                addresses.shuffle(&mut rand::rng());
-            }
-            with_nodelay(TcpStream::connect(&addresses[..]).await?)
-        })
+        let (connector, to) = (self.connector.clone(), to.clone());
+        Box::pin(async move { Ok(connector.connect(&to).await?.into()) })
     }
 
     fn close(&self) {

@@ -4,6 +4,7 @@
 //! peers arrive through the same inbox, each with a [`Responder`].
 
 pub(crate) mod calls;
+mod connect;
 mod convert;
 mod layer;
 mod memory;
@@ -23,6 +24,7 @@ use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta}
 #[doc(hidden)]
 pub use crate::compat::deprecated::transport::*;
 pub use calls::{CallHandler, CallResponse, OutgoingCall};
+pub use connect::Connector;
 pub use convert::{retell_request, retell_response};
 pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};

@@ -110,7 +110,8 @@ async fn only_a_durable_state_machine_waits_for_space_to_restore() {
         let raft = start_single(memory_builder("a", machine.clone())).await;
         (0..9).for_each(|_| machine.fail_with("restore", kind.into()));
         let (meta, state) = backup(&raft).await;
-        let _ = raft.restore(meta, state).await;
+        // The load of the backup fails at once. It is the return to the previous state that has no alternative.
+        raft.spawn(async move |raft| raft.restore(meta, state).await);
         // The attempts are at 0, 1, 3, 7 and 15 s.
         sleep(Duration::from_secs(8)).await;
         assert_eq!(
@@ -120,7 +121,7 @@ async fn only_a_durable_state_machine_waits_for_space_to_restore() {
         let start = Instant::now();
         raft.shutdown().await;
         assert!(start.elapsed() < Duration::from_secs(1));
-        assert_eq!(machine.calls_of("restore"), attempts);
+        assert_eq!(machine.calls_of("restore"), 1 + attempts);
     }
 }
 

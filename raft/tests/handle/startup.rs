@@ -10,7 +10,7 @@ use raft::{Config, EntryId, SnapshotSchedule, StartError};
 use super::scripted::{Scripted, start, wait_for_count};
 use crate::support::logs::capture_thread;
 use crate::support::storage::command;
-use crate::support::{RaftExt as _, Stores, TestServer, memory_builder, start_single};
+use crate::support::{CommandRecorder, RaftExt as _, Stores, TestServer, memory_builder, start_single};
 
 #[tokio::test(start_paused = true)]
 async fn damaged_snapshot_is_skipped_unless_a_database_would_have_to_be_empty() {
@@ -130,4 +130,15 @@ async fn store_without_promises_causes_a_warning_only_with_lease_reads() {
         builder.config(Config { lease_reads, ..Config::default() }).start().await.unwrap();
         assert_eq!(logs.contains(&["no lease can rest on this server"]), lease_reads);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn directory_belongs_to_the_first_valid_id_that_starts_on_it() {
+    let stores = Stores::on_disk();
+    let start = async |id| stores.builder(id, CommandRecorder::default()).start().await;
+    assert!(matches!(start("").await, Err(StartError::Config(_))));
+    start("a").await.unwrap().shutdown().await;
+    let error = start("b").await.unwrap_err().to_string();
+    assert!(error.contains("belongs to server a, not to b"), "{error}");
+    start("a").await.unwrap();
 }

@@ -6,6 +6,7 @@ mod membership;
 mod proposals;
 mod restore;
 mod snapshots;
+mod staged_restore;
 mod state_machine;
 
 use raft::{Config, Raft};

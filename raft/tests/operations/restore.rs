@@ -97,7 +97,12 @@ async fn failed_restore_changes_nothing() {
         faults.fail(operation, 0);
         let (meta, state) = external_snapshot(9, "x\n");
         let refused = raft.restore(meta, state).await;
-        assert!(matches!(refused, Err(RestoreError::Write(_) | RestoreError::Storage(_))), "{refused:?}");
+        let is_expected = match operation {
+            // The snapshot of the present state is the first to be finished.
+            Operation::FinishSnapshot => matches!(refused, Err(RestoreError::NotSaved(_))),
+            _ => matches!(refused, Err(RestoreError::Write(_) | RestoreError::Storage(_))),
+        };
+        assert!(is_expected, "{refused:?}");
     }
     assert_eq!(faults.failed(), 3);
     raft.propose("and more").await.expect("the server should keep accepting commands");
@@ -117,15 +122,7 @@ async fn snapshot_request_during_restore_does_not_stall() {
     reader_gate.close();
     let restore = spawn_restore(&raft, 9, BlockingReader(reader_gate.clone()).chain(&b"r\n"[..]));
     propose_until_overloaded(&raft).await;
-    // The event loop shares this thread, so it does not run until the request is in its queue.
     reader_gate.open();
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    while stores.snapshots.latest().unwrap().is_none() {
-        assert!(std::time::Instant::now() < deadline, "the snapshot was not stored");
-        std::thread::yield_now();
-    }
-    // Let the storing thread report its result.
-    std::thread::sleep(Duration::from_millis(100));
     let taken = with_timeout("the snapshot", raft.snapshot()).await;
     assert!(matches!(taken, Ok(_) | Err(SnapshotError::NothingNew)), "{taken:?}");
 
@@ -263,7 +260,7 @@ impl Read for FailingReader {
 }
 
 #[tokio::test]
-async fn restore_aborts_proposals_waiting_to_be_applied() {
+async fn restore_waits_for_the_proposals_before_it() {
     let (raft, recorder) = start(Config::default(), &Stores::default()).await;
     raft.propose("first").await.unwrap();
     recorder.apply_gate.close();
@@ -274,13 +271,12 @@ async fn restore_aborts_proposals_waiting_to_be_applied() {
     let index = waiting.id.index;
     raft.wait_for("the commit", |m| m.commit_index >= index).await;
     let (meta, state) = external_snapshot(0, "restored\n");
-    let restored = with_timeout("the restore", raft.restore(meta, state)).await.unwrap();
-    assert!(restored.index > index);
-    let aborted =
-        with_timeout("the response", waiting.applied()).await.expect_err("the command should not be applied");
-    assert!(aborted == ProposeError::AbortedByRestore && aborted.may_be_applied(), "{aborted}");
+    let restoring = raft.spawn(async move |raft| raft.restore(meta, state).await);
+    retry("a refusal", async || raft.submit("late").await.err().ok_or(())).await;
     recorder.apply_gate.open();
-    applying.applied().await.expect("the command being applied should succeed");
+    applying.applied().await.unwrap();
+    waiting.applied().await.unwrap();
+    assert!(with_timeout("the restore", restoring).await.unwrap().unwrap().index > index);
     raft.barrier().await.unwrap();
     assert_eq!(recorder.commands(), ["restored"]);
 }

@@ -69,7 +69,13 @@ fn segment(sequence: u64) -> String {
 
 fn meta(index: u64) -> SnapshotMeta {
     let configuration = Configuration::new(vec![Server::voter("a", "a:1")]);
-    SnapshotMeta { last: EntryId::new(1, index), configuration, configuration_index: LogIndex(1), size: 9 }
+    SnapshotMeta {
+        last: EntryId::new(1, index),
+        configuration,
+        configuration_index: LogIndex(1),
+        size: 9,
+        annex: Default::default(),
+    }
 }
 
 fn fence(conflict: u64) -> Record {

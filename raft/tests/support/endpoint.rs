@@ -119,6 +119,7 @@ impl Endpoint {
             configuration: Configuration::new(vec![Server::voter("a", "a:1")]),
             configuration_index: LogIndex(4),
             size: state.len() as u64,
+            annex: Default::default(),
         };
         let request = Request::InstallSnapshot { term: Term(3), meta };
         let sequence = Sequence(self.last_sequence);

@@ -60,6 +60,7 @@ async fn certificate_cannot_impersonate_another_server() {
         configuration: Configuration::new(vec![Server::voter("b", "b:1")]),
         configuration_index: LogIndex(4),
         size: state.len() as u64,
+        annex: Default::default(),
     };
     for (number, checksum) in [(200, None), (201, Some(7))] {
         let request = Request::InstallSnapshot { term: Term(3), meta: meta.clone() };

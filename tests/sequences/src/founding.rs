@@ -21,8 +21,9 @@ const STEP: Duration = Duration::from_millis(4);
 const DELAY_MILLIS: std::ops::RangeInclusive<u64> = 5..=15;
 const DOWNTIME: Duration = Duration::from_secs(1);
 /// How long an incident waits for its moment, which an earlier one may have made impossible.
-const MOMENT_MAX: Duration = Duration::from_secs(3);
-const FORMATION_MAX: Duration = Duration::from_secs(30);
+/// It includes the 5 s for which a founder listens.
+const MOMENT_MAX: Duration = Duration::from_secs(9);
+const FORMATION_MAX: Duration = Duration::from_secs(36);
 
 /// A step of the formation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,5 +1,7 @@
 //! The service's own routes.
 
+use std::time::Duration;
+
 use autopilot::ManagedRaft;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header::AUTHORIZATION};
@@ -10,6 +12,7 @@ use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
 use raft::sessions::{Session, SessionError};
 use subtle::ConstantTimeEq;
+use tokio::time::timeout;
 
 use crate::store::Store;
 
@@ -21,6 +24,7 @@ pub(crate) fn routes(server: ManagedRaft, store: Store, metrics: PrometheusHandl
         .route("/session", post(open).delete(close))
         .route("/values/{key}", get(read).put(write))
         .route("/health", get(health))
+        .route("/ready", get(ready))
         .route("/metrics", get(async move || metrics.render()))
         .with_state((server, store))
 }
@@ -46,6 +50,10 @@ async fn write(State((server, _)): App, key: Path<String>, map: HeaderMap, body:
     let command = serde_json::json!([*key, body]).to_string();
     match session.request(command).send_to_leader(server.raft()).await {
         Ok(applied) => Ok(([("session", session.to_string())], applied.response).into_response()),
+        // An earlier write with this token was applied. The client sends this one again with the next token.
+        Err(error @ SessionError::NumberUsed { .. }) => {
+            Ok((StatusCode::CONFLICT, [("session", session.to_string())], error.to_string()).into_response())
+        }
         Err(SessionError::Propose(error)) => Err(unavailable(error)),
         Err(error) => Err((StatusCode::GONE, error.to_string())),
     }
@@ -58,6 +66,10 @@ async fn read(State((server, store)): App, Path(key): Path<String>) -> Result<Js
 
 async fn health(State((server, _)): App) -> Result<Response> {
     Ok(Json(server.health().await.map_err(unavailable)?).into_response())
+}
+
+async fn ready(State((server, _)): App) -> Result<()> {
+    timeout(Duration::from_secs(1), server.ready()).await.map_err(unavailable)?.map_err(unavailable)
 }
 
 fn resume(headers: &HeaderMap) -> Result<Session> {

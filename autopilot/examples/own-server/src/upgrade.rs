@@ -9,14 +9,14 @@ use axum::{body::Body, extract::Request};
 use hyper::{client::conn::http1, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use raft::core::Peer;
-use raft::transport::{Accepted, ByteStream, Handshake, StreamLayer};
-use tokio::net::TcpStream;
+use raft::transport::{Accepted, ByteStream, Connector, Handshake, StreamLayer};
 use tokio::sync::{Mutex, mpsc};
 
 pub(crate) struct Layer {
     bound: SocketAddr,
     authorization: HeaderValue,
     upgrades: Mutex<mpsc::Receiver<OnUpgrade>>,
+    connector: Connector,
 }
 
 impl Layer {
@@ -29,7 +29,15 @@ impl Layer {
                 if is_taken { StatusCode::SWITCHING_PROTOCOLS } else { StatusCode::SERVICE_UNAVAILABLE };
             (status, [(CONNECTION, "upgrade"), (UPGRADE, "raft")])
         });
-        (Self { bound, authorization: authorization.clone(), upgrades: upgrades.into() }, route)
+        (
+            Self {
+                bound,
+                authorization: authorization.clone(),
+                upgrades: upgrades.into(),
+                connector: Connector::default(),
+            },
+            route,
+        )
     }
 }
 
@@ -52,12 +60,12 @@ impl StreamLayer for Layer {
     }
 
     fn dial(&self, to: &Peer) -> Handshake {
+        let (connector, to) = (self.connector.clone(), to.clone());
         let address = to.address.to_string();
         let request = Request::get("/raft").header(HOST, &address).header(AUTHORIZATION, &self.authorization);
         let request = request.header(CONNECTION, "upgrade").header(UPGRADE, "raft").body(Body::empty());
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
+            let stream = connector.connect(&to).await?;
             let (mut client, connection) =
                 http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
             tokio::spawn(connection.with_upgrades());

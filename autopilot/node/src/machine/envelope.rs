@@ -86,7 +86,8 @@ impl<M: Migrate> Envelope<M> {
     ) -> (Self, EnvelopeStore) {
         let control = Arc::default();
         let store = EnvelopeStore { control: Arc::clone(&control), check };
-        let inner = SessionStateMachine::new(inner);
+        // The leader stamps each attempt with its time.
+        let inner = SessionStateMachine::new(inner).without_checksums();
         (
             Self {
                 inner,

@@ -5,7 +5,7 @@
 //! between. Only the application knows the ledger's age; health history older than [`Ledger::AGE_MAX`] is rejected.
 //!
 //! The ledger is stored after each reconciliation, when a voter goes down, before a leadership transfer, and before an override
-//! or a hold is acknowledged.
+//! or a hold is acknowledged. `idle_ledger.rs` says when a reconciliation leaves that out.
 //!
 //! | the ledger that a new leader reads | result |
 //! |---|---|
@@ -41,7 +41,7 @@ use crate::model::{
 };
 
 /// The creation time on the ledger's own clock, far enough from both ends of the range for any offset.
-const ORIGIN: Time = Time::from_nanos(u64::MAX / 4);
+pub(super) const ORIGIN: Time = Time::from_nanos(u64::MAX / 4);
 
 /// The prefix of every ledger in this format.
 const HEADER: &str = "autopilot ledger 1 ";
@@ -395,7 +395,7 @@ impl Ledger {
 }
 
 /// Forgets the changes and removals that are too old to count against any rate limit.
-fn expire_limits(history: &mut History, config: &Config, now: Time) {
+pub(super) fn expire_limits(history: &mut History, config: &Config, now: Time) {
     let retain_within = |times: &mut Vec<Time>, window| times.retain(|at| now.since(*at) < window);
     retain_within(&mut history.removals, config.removal.window);
     retain_within(&mut history.changes, config.changes.window);

@@ -7,6 +7,8 @@
 pub(crate) mod clock;
 mod cool_downs;
 pub(crate) mod dry_run;
+#[cfg(feature = "tokio")]
+mod idle_ledger;
 pub(crate) mod ledger;
 mod life_cycle;
 pub(crate) mod loops;

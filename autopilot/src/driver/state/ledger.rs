@@ -17,11 +17,17 @@ pub(crate) struct LedgerStore {
     /// Whether everything that earlier leaders committed is applied on this server.
     caught_up: bool,
     load_error: Option<String>,
+    /// The ledger that this leader is sure to have stored last.
+    stored: Option<Arc<Ledger>>,
 }
 
 impl LedgerStore {
     pub(crate) fn new() -> Self {
-        Self { caught_up: false, load_error: Some(String::from("it has not been requested yet")) }
+        Self {
+            caught_up: false,
+            load_error: Some(String::from("it has not been requested yet")),
+            stored: None,
+        }
     }
 
     pub(crate) const fn is_caught_up(&self) -> bool {
@@ -84,7 +90,10 @@ impl LedgerStore {
         self.load_error = None;
         let Some(stored) = stored else { return };
         let imported = Ledger::decode(&stored.ledger).and_then(|ledger| {
-            Ok((cx.run.import(&ledger, stored.age_min..=stored.age, inputs, evidence)?, ledger))
+            let gap = cx.external.cluster.time_since_previous_leader().unwrap_or(Duration::MAX);
+            let config = inputs.config.clone().unwrap_or_default();
+            let (current, age) = ledger.at_end_of_term(stored.age_min..=stored.age, gap, &config);
+            Ok((cx.run.import(&current, age, inputs, evidence)?, ledger))
         });
         let refused = match imported {
             Ok((refused, ledger)) => {
@@ -116,13 +125,14 @@ impl LedgerStore {
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster
     /// and has loaded the previous ledger, since it would otherwise overwrite valid data.
-    pub(crate) async fn store(&self, cx: &mut Context, timeout: Duration) -> Result<(), String> {
+    pub(crate) async fn store(&mut self, cx: &mut Context, timeout: Duration) -> Result<(), String> {
         if self.load_error.is_some() || cx.state().is_empty() {
             return Err(String::from("the cluster state is not known yet"));
         }
         cx.leader_view().await.map_err(|error| error.to_string())?;
         let started_at = cx.now();
         let ledger = Arc::new(export(cx));
+        self.stored = None;
         let stored = cx.external.store_ledger(ledger.clone(), timeout).await;
         cx.record_busy_time(started_at, timeout);
         let is_stored = stored?;
@@ -136,13 +146,24 @@ impl LedgerStore {
             cx.publish_findings();
         } else if is_stored {
             cx.external.faults.clear("ledger");
+            self.stored = Some(ledger);
         }
         Ok(())
     }
 
+    /// Like [`LedgerStore::try_store`], unless the next leader can derive the ledger from the stored one.
+    pub(crate) async fn store_if_changed(&mut self, cx: &mut Context) {
+        let stored =
+            self.stored.as_ref().filter(|_| cx.external.cluster.time_since_previous_leader().is_some());
+        if stored.is_some_and(|stored| export(cx).repeats(stored, &cx.run.settings())) {
+            return cx.run.stored(cx.now());
+        }
+        self.try_store(cx).await;
+    }
+
     /// Stores the ledger, best effort. After a failure, the stored ledger is merely out of date until the next
     /// reconciliation.
-    pub(crate) async fn try_store(&self, cx: &mut Context) {
+    pub(crate) async fn try_store(&mut self, cx: &mut Context) {
         let _ = self.store(cx, cx.external.intervals.query).await;
     }
 }

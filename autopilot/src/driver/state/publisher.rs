@@ -9,6 +9,7 @@ use super::event_log::EventLog;
 use crate::driver::calls::external::ExternalCalls;
 use crate::driver::calls::faults::Faults;
 use crate::driver::handle::autopilot::{Shared, Status};
+use crate::model::one_line::OneLine;
 use crate::model::{
     Actor, AuditEntry, Capacity, Event, EventKind, Finding, Overrides, Plan, Reason, State, Verdict,
 };
@@ -114,7 +115,7 @@ impl Publisher {
         let previous = self.published.findings.send_replace(findings.clone());
         for finding in findings.iter() {
             if !previous.iter().any(|old| old.code == finding.code && old.server == finding.server) {
-                tracing::warn!(code = finding.code, "{finding}");
+                tracing::warn!(code = finding.code, "{}", OneLine(finding));
             }
         }
     }
@@ -173,6 +174,7 @@ impl Publisher {
         self.event_log.sequence += 1;
         let event = Event { sequence: self.event_log.sequence, ..event };
         let Event { what, server, actor, reason, .. } = &event;
+        let (server, actor, reason) = (OneLine(server), OneLine(actor), OneLine(reason));
         if *what == EventKind::Failed {
             tracing::warn!(%what, %server, by = %actor, %reason, "autopilot");
         } else {

@@ -250,6 +250,7 @@ fn installed_snapshot_rejects_reads_below_its_index() {
         configuration: follower.core.configuration().clone(),
         configuration_index: LogIndex(1),
         size: 1,
+        annex: Default::default(),
     };
     let installed = follower.receive("a", Request::InstallSnapshot { term: Term(5), meta });
     assert_eq!(resolved(&installed), [refused(1, Refusal::ReadUnconfirmed)]);

@@ -197,7 +197,13 @@ fn restore_waits_until_cluster_id_is_committed() {
 
 /// Installs a snapshot without a cluster id, from a leader of term 4 with this cluster id.
 fn install_snapshot(core: &mut RaftCore, cluster_id: Option<u64>, last: EntryId) {
-    let meta = SnapshotMeta { last, configuration: members(), configuration_index: LogIndex(1), size: 0 };
+    let meta = SnapshotMeta {
+        last,
+        configuration: members(),
+        configuration_index: LogIndex(1),
+        size: 0,
+        annex: Default::default(),
+    };
     let request = Request::InstallSnapshot { term: Term(4), meta };
     let expected_peer = cluster_id.map(ExpectedPeer::in_cluster);
     let input = Input::request(Peer::new("c", "c:1"), request, ReplyToken(2), expected_peer);
@@ -276,6 +282,7 @@ fn server_keeps_committed_entries_that_the_leader_lacks() {
         configuration: members(),
         configuration_index: LogIndex(1),
         size: 0,
+        annex: Default::default(),
     };
     let install = Input::request(
         Peer::new("b", "b:1"),

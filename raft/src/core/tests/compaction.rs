@@ -14,7 +14,8 @@ fn incremental_compaction_pauses_unless_log_is_full() {
         core.config.log_bytes_max = log_bytes_max;
         let (now, last) = (core.now, core.last());
         let (configuration, configuration_index) = (core.configuration().clone(), core.configuration_index());
-        let meta = SnapshotMeta { last, configuration, configuration_index, size: 0 };
+        let meta =
+            SnapshotMeta { last, configuration, configuration_index, size: 0, annex: Default::default() };
         for input in [Input::SnapshotTaken { meta }, Input::Tick, Input::Tick] {
             core.step(now, input, &mut Vec::new());
         }

@@ -260,6 +260,7 @@ fn take_snapshot(cluster: &mut Cluster) -> LogIndex {
         configuration: configuration.clone(),
         configuration_index: index,
         size: 0,
+        annex: Default::default(),
     };
     cluster.queue.push_back(("a".into(), Input::SnapshotTaken { meta: meta.clone() }));
     cluster.run();

@@ -104,6 +104,7 @@ fn diverged_server_acknowledges_nothing_until_snapshot() {
         configuration: core.configuration().clone(),
         configuration_index: core.configuration_index(),
         size: 0,
+        annex: Default::default(),
     };
     cluster.queue.push_back((leader.as_str().into(), Input::SnapshotTaken { meta: snapshot.clone() }));
     cluster.run();

@@ -17,8 +17,13 @@ impl TestServer {
     fn restored() -> Self {
         let servers = ["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:1")));
         let configuration = Configuration::new(servers.to_vec());
-        let snapshot =
-            SnapshotMeta { last: RESTORED, configuration, configuration_index: LogIndex(1), size: 0 };
+        let snapshot = SnapshotMeta {
+            last: RESTORED,
+            configuration,
+            configuration_index: LogIndex(1),
+            size: 0,
+            annex: Default::default(),
+        };
         let next = EntryId::new(6, 119);
         let persisted = Persisted {
             hard_state: HardState { term: Term(6), ..HardState::default() },
@@ -72,6 +77,7 @@ fn install_snapshot(term: u64) -> Request {
         configuration,
         configuration_index: LogIndex(1),
         size: 0,
+        annex: Default::default(),
     };
     Request::InstallSnapshot { term: Term(91), meta }
 }

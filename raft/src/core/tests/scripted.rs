@@ -257,7 +257,12 @@ impl Scripted {
     pub(super) fn win_pre_vote(&mut self, from: &str) {
         self.respond(
             from,
-            Response::PreVote { term: self.core.term(), granted: true, incarnation: Incarnation::BOOTSTRAP },
+            Response::PreVote {
+                term: self.core.term(),
+                granted: true,
+                incarnation: Incarnation::BOOTSTRAP,
+                is_empty: false,
+            },
         );
     }
 

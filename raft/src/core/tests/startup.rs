@@ -44,6 +44,7 @@ fn startup_prefers_higher_term_snapshot_to_abandoned_restore() {
             configuration: Configuration::new(vec![Server::voter("a", "a:1"), Server::voter("b", "b:1")]),
             configuration_index: LogIndex(1),
             size: 1,
+            annex: Default::default(),
         };
         let base = EntryId::new(25, 875);
         let entry = Entry::new(EntryId::new(25, 876), EntryKind::Noop, Bytes::new());

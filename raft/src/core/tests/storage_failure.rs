@@ -24,7 +24,7 @@ fn stalled_disk_prevents_campaign_after_won_pre_vote() {
         _ => None,
     });
     let sequence = pre_vote.expect("a pre-vote request before the stall limit");
-    let response = Response::PreVote { term, granted: true, incarnation };
+    let response = Response::PreVote { term, granted: true, incarnation, is_empty: false };
     let late = election_deadline + Duration::from_millis(20);
     b.step(late, Input::Response { from: "c".into(), sequence, response }, &mut effects);
     assert_eq!(b.term(), term);

@@ -46,7 +46,31 @@ fn empty_server_votes_only_in_the_initial_election_and_has_no_promise_to_keep() 
     let config = Config { lease_reads: true, ..Config::default() };
     server.core =
         RaftCore::restore(peer("a"), &config, 1, Time::ZERO, Persisted::default(), &mut Vec::new()).unwrap();
+    assert!(!server.grants_vote("b", 2, (1, 1)), "the pre-vote may have been granted by a lost disk");
+    assert!(server.grants_pre_vote("b", 2, (1, 1)));
     assert_eq!([(1, 2), (1, 1)].map(|last| server.grants_vote("b", 2, last)), [false, true]);
+}
+
+#[test]
+fn empty_voter_counts_only_if_every_voter_grants_the_pre_vote() {
+    let mut server = Scripted::follower(&[], 0);
+    server.step(Input::Campaign);
+    for (from, term) in [("b", 1), ("c", 2)] {
+        let incarnation = Incarnation::BOOTSTRAP;
+        server.respond(from, Response::PreVote { term: Term(0), granted: true, incarnation, is_empty: true });
+        assert_eq!(server.core.term(), Term(term), "after {from}");
+    }
+}
+
+#[test]
+fn entry_that_the_leader_calls_committed_commits_only_with_the_same_term() {
+    let mut server = Scripted::follower(&[], 0);
+    server.append(2, (1, 1), &[entry(2, 2), entry(2, 3)]);
+    let before = server.core.commit_index();
+    for (term, index, expected) in [(1, 2, before), (2, 2, LogIndex(2)), (3, 3, LogIndex(2))] {
+        server.step(Input::Committed { id: EntryId::new(term, index) });
+        assert_eq!(server.core.commit_index(), expected, "{term} {index}");
+    }
 }
 
 #[test]
@@ -69,7 +93,12 @@ fn e08_rejected_pre_vote_raises_the_term_unless_that_is_an_echo_or_implausible()
         server.step(Input::Campaign);
         server.respond(
             "b",
-            Response::PreVote { term: Term(reported), granted: false, incarnation: Incarnation::BOOTSTRAP },
+            Response::PreVote {
+                term: Term(reported),
+                granted: false,
+                incarnation: Incarnation::BOOTSTRAP,
+                is_empty: false,
+            },
         );
         assert_eq!(server.core.term(), Term(adopted));
     }

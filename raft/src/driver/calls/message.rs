@@ -135,7 +135,7 @@ pub(super) fn encode_response(response: &Response) -> Bytes {
                 format!("the response has {} bytes, the limit is {RESPONSE_BYTES_MAX}", response.len());
             return encode_response(&Err(Outcome::unknown(cause)));
         }
-        Ok(Applied { id, response }) => {
+        Ok(Applied { id, response, .. }) => {
             out.reserve(17 + response.len());
             out.put_u8(0);
             out.put_u64_le(id.term.0);
@@ -158,7 +158,7 @@ pub(super) fn decode_response(mut bytes: &[u8]) -> Response {
     let (Ok(term), Ok(index)) = (bytes.try_get_u64_le(), bytes.try_get_u64_le()) else {
         return Err(unreadable());
     };
-    Ok(Applied { id: EntryId::new(term, index), response: Bytes::copy_from_slice(bytes) })
+    Ok(Applied::remote(EntryId::new(term, index), Bytes::copy_from_slice(bytes)))
 }
 
 #[cfg(test)]
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(request.encode(origin), &bytes[..]);
         assert_eq!(Request::decode(bytes), Some((request, origin)));
 
-        let applied = Ok(Applied { id: EntryId::new(2, 3), response: "ok".into() });
+        let applied = Ok(Applied::remote(EntryId::new(2, 3), "ok".into()));
         let leader = Err(Outcome::Leader { id: "a".into(), address: "a:1".into() });
         for (response, bytes) in [
             (applied, &b"\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0ok"[..]),

@@ -7,6 +7,7 @@ use raft_types::EntryId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::budget::ResponseBudgets;
 use super::message::{Origin, Outcome, Request, Response, encode_response};
 use super::service::{NOT_JOINED, Scope, Service};
 use crate::core::{Peer, Role};
@@ -26,6 +27,7 @@ pub(in crate::driver) struct Receiver {
     pub(in crate::driver) command_bytes_max: usize,
     pub(in crate::driver) services: Vec<Service>,
     pub(in crate::driver) timeout: Duration,
+    pub(in crate::driver) response_budgets: ResponseBudgets,
 }
 
 enum Started {
@@ -37,12 +39,15 @@ enum Started {
 impl Receiver {
     pub(in crate::driver) fn handle(&self, from: &Peer, request: &[u8]) -> CallResponse {
         let (started, limit) = (self.start(from, request), self.timeout);
+        let (budgets, caller) = (self.response_budgets.clone(), from.id.clone());
         Box::pin(async move {
-            let response = match started {
-                Ok(started) => timeout(limit, started.finish()).await,
-                Err(outcome) => Ok(Err(outcome)),
+            let started = match started {
+                Ok(started) => started,
+                Err(outcome) => return encode_response(&Err(outcome)),
             };
-            encode_response(&response.unwrap_or_else(|_| Err(Outcome::unknown("it did not finish in time"))))
+            let response =
+                timeout(limit, async { budgets.encode(&caller, &started.finish().await).await }).await;
+            response.unwrap_or_else(|_| encode_response(&Err(Outcome::unknown("it did not finish in time"))))
         })
     }
 
@@ -59,13 +64,16 @@ impl Receiver {
         let is_new = origin == Origin::NewServer
             && members.server(&from.id).is_none_or(|it| it.address != from.address);
         match request {
-            // Release 0.1.5 does not support this, so it shows that the receiver is newer.
+            // Release 0.1.6 asks this before it closes a session.
             Request::Direct { name, .. } if name.is_empty() => Ok(Started::Ping),
             Request::Direct { name, data } => self.submit(Scope::AnyServer, &name, from, is_new, data),
             _ if members.is_empty() => Err(Outcome::declined("it has not joined a cluster")),
             _ if metrics.role != Role::Leader => Err(redirect(metrics.leader.clone())),
             Request::FindLeader => Err(redirect(Some(self.me.clone()))),
             Request::Propose { .. } if is_new => Err(Outcome::declined(NOT_JOINED)),
+            Request::Propose { .. } if self.response_budgets.is_spent(&from.id) => {
+                Err(Outcome::declined("earlier responses to the caller are still being sent"))
+            }
             Request::Propose { data, extensions } => self.propose(data, extensions).map_err(outcome_of),
             Request::Service { name, data } => self.submit(Scope::Leader, &name, from, is_new, data),
         }
@@ -101,7 +109,7 @@ impl Receiver {
 impl Started {
     async fn finish(self) -> Response {
         match self {
-            Self::Ping => Ok(Applied { id: EntryId::default(), response: Bytes::new() }),
+            Self::Ping => Ok(Applied::remote(EntryId::default(), Bytes::new())),
             Self::Proposal(result) => {
                 result.await.unwrap_or(Err(ProposeError::OutcomeUnknown)).map_err(outcome_of)
             }

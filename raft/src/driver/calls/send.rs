@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_types::ServerAddress;
-use tokio::sync::watch;
+use raft_types::{EntryId, ServerAddress};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -14,6 +14,7 @@ use crate::core::Peer;
 use crate::driver::handle::Raft;
 use crate::driver::metrics::{Leadership, Metrics};
 use crate::driver::proposals::check_size;
+use crate::driver::queues::Command;
 use crate::driver::requests::replies::Applied;
 use crate::error::{CallError, ProposeError};
 use crate::transport::OutgoingCall;
@@ -24,6 +25,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How long one server may take to say who leads, connecting included.
 const FIND_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a forwarded write waits for this server to apply it.
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 type LeadershipReceiver = watch::Receiver<Option<Leadership>>;
 
@@ -34,6 +37,8 @@ pub struct CallOptions {
     /// Where a server that knows no leader asks for it, besides the members of its configuration. That is how a new server
     /// reaches a service that is [open to it](crate::Service::open_to_new_servers).
     pub addresses: Vec<ServerAddress>,
+    /// Like `addresses`, but a server with another id at such an address does not respond.
+    pub servers: Vec<Peer>,
     /// Shortens the [call timeout](crate::RaftBuilder::call_timeout).
     pub timeout: Option<Duration>,
 }
@@ -63,8 +68,11 @@ impl Raft {
     /// Like [`Raft::propose`], on any server. A follower sends the command to the leader over Raft's transport.
     ///
     /// It follows a change of leader, but repeats the command only if that was certainly not appended. So it is applied at
-    /// most once, and [`crate::sessions`] make that exactly once. The call resolves once **the leader** has applied it; call
-    /// [`Raft::linearizable_read`] before reading the local state.
+    /// most once, and [`crate::sessions`] make that exactly once.
+    ///
+    /// The call resolves once this server has applied the command too. A server that is still copying the state, or has waited
+    /// for a second, returns the success anyway, and [`Applied::applied_locally`] is false. To see the writes of other
+    /// servers' clients, call [`Raft::linearizable_read`].
     ///
     /// # Errors
     /// See [`ProposeError`]. [`ProposeError::NotForwarded`] takes the place of `NotLeader`, after the
@@ -91,6 +99,9 @@ impl Raft {
         let data = command.into();
         check_size(data.len() + extensions.len(), self.inner.command_bytes_max)?;
         match self.route(&Request::Propose { data, extensions }, &CallOptions::default()).await {
+            Ok(Ok(applied)) if !applied.applied_locally => {
+                Ok(Applied { applied_locally: self.wait_until_applied(applied.id).await, ..applied })
+            }
             Ok(result) => result,
             Err(CallError::OutcomeUnknown { cause }) => {
                 self.inner.outstanding.log_unknown_outcome(cause);
@@ -100,6 +111,21 @@ impl Raft {
             Err(CallError::Stopped) => Err(ProposeError::Stopped),
             Err(error) => Err(ProposeError::NotForwarded(error)),
         }
+    }
+
+    /// Returns whether the local state has an entry that the leader has applied.
+    async fn wait_until_applied(&self, id: EntryId) -> bool {
+        if !self.current_metrics().has_cluster_state {
+            return false;
+        }
+        // A shutdown lets it finish, unless that has begun already.
+        let _outstanding = self.inner.outstanding.begin();
+        let (reply, applied) = oneshot::channel();
+        let wait = async {
+            self.inner.commands.send(Command::AwaitApplied { id, reply }).await.ok()?;
+            applied.await.ok()?.ok()
+        };
+        matches!(timeout(LOCAL_APPLY_TIMEOUT, wait).await, Ok(Some(_)))
     }
 
     /// Sends a request to a [`Service`](crate::Service) on the leader, which may be this server, and returns the response.
@@ -123,6 +149,7 @@ impl Raft {
     /// | waiting for the response | the same again, but only two election timeouts once there is another leader |
     /// | requests of one server that wait for a response | 64 MiB; a further proposal fails as overloaded |
     /// | calls to one server over TCP | 4,096 queued and 4,096 in flight, whose requests total at most `frame_bytes_max` on the receiver |
+    /// | responses that wait to be sent to one server | 32 MiB, and 16 MiB of small ones; further proposals are repeated later |
     /// | calls that wait for a service | 256 |
     ///
     /// # Errors
@@ -211,10 +238,7 @@ impl Raft {
                 Some(leader) if matches!(request, Request::Propose { .. }) => Ok(leader.clone()),
                 // A removed server hears of no new leader, so every other attempt asks the members.
                 Some(leader) if !has_failed || *leader == self.inner.me => Ok(leader.clone()),
-                _ => {
-                    self.find_leader(&metrics, &options.addresses, &mut leadership, limit.min(FIND_TIMEOUT))
-                        .await
-                }
+                _ => self.find_leader(&metrics, options, &mut leadership, limit.min(FIND_TIMEOUT)).await,
             };
             let result = match leader {
                 Ok(leader) => self.attempt(&leader, request, &mut leadership, limit).await,
@@ -252,17 +276,20 @@ impl Raft {
     async fn find_leader(
         &self,
         metrics: &Metrics,
-        addresses: &[ServerAddress],
+        options: &CallOptions,
         leadership: &mut LeadershipReceiver,
         limit: Duration,
     ) -> Result<Peer, Failure> {
-        let mut servers = Vec::new();
-        for address in addresses {
-            servers.push(Peer { id: "".into(), address: address.clone() });
-        }
-        for server in metrics.configuration.all_servers() {
-            if !addresses.contains(&server.address) {
-                servers.push(Peer { id: server.id.clone(), address: server.address.clone() });
+        let unnamed =
+            options.addresses.iter().map(|address| Peer { id: "".into(), address: address.clone() });
+        let members = metrics
+            .configuration
+            .all_servers()
+            .map(|it| Peer { id: it.id.clone(), address: it.address.clone() });
+        let mut servers: Vec<Peer> = unnamed.collect();
+        for server in members.chain(options.servers.iter().cloned()) {
+            if !options.addresses.contains(&server.address) && !servers.contains(&server) {
+                servers.push(server);
             }
         }
         servers.retain(|server| server.address != self.inner.me.address && server.id != self.inner.me.id);
@@ -320,17 +347,16 @@ impl Raft {
         limit: Duration,
     ) -> Result<Applied, Failure> {
         let is_local = *to == self.inner.me;
+        let size = u32::try_from(request.size()).unwrap_or(u32::MAX);
+        let Ok(_reserved) = self.inner.call_bytes.try_acquire_many(size) else {
+            return Err(match request {
+                Request::Propose { .. } => Failure::Proposal(ProposeError::Overloaded),
+                _ => Failure::unavailable("too many calls of this server are waiting"),
+            });
+        };
         let response = if is_local && let Request::Propose { data, extensions } = request {
             self.propose_with(data.clone(), extensions.clone()).await.map_err(outcome_of)
         } else {
-            // The encoded request is a copy, which the caller's own memory does not bound.
-            let size = u32::try_from(request.size()).unwrap_or(u32::MAX);
-            let Ok(_reserved) = self.inner.call_bytes.try_acquire_many(size) else {
-                return Err(match request {
-                    Request::Propose { .. } => Failure::Proposal(ProposeError::Overloaded),
-                    _ => Failure::unavailable("too many calls of this server are waiting"),
-                });
-            };
             let bytes = request.encode(Origin::of(&self.current_metrics().configuration));
             let response = match is_local {
                 true => self.inner.call_handler.handle(to, &bytes).await,

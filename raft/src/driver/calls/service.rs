@@ -145,7 +145,7 @@ impl Call {
 
     /// Completes the call. A response above 48 MiB is not sent, and leaves the outcome unknown.
     pub fn respond(self, response: impl Into<Bytes>) {
-        let _ = self.reply.send(Ok(Applied { id: EntryId::default(), response: response.into() }));
+        let _ = self.reply.send(Ok(Applied::remote(EntryId::default(), response.into())));
     }
 
     /// Has the caller repeat the request until its timeout, here or on the next leader. Use it only if that is safe, as when

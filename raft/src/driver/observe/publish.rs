@@ -39,7 +39,12 @@ impl Actor {
     pub(in crate::driver) fn current_metrics(&self) -> Metrics {
         let metrics = collect_metrics(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
         let applying_through = self.feed.applying_through(metrics.applied_index);
-        Metrics { quarantined: self.repair.is_quarantined(), applying_through, ..metrics }
+        Metrics {
+            quarantined: self.repair.is_quarantined(),
+            applying_through,
+            called_by: self.called_by.clone(),
+            ..metrics
+        }
     }
 
     pub(in crate::driver) fn publish(&mut self) {

@@ -102,9 +102,7 @@ mod tests {
         let entry = |&(term, index)| Entry::new(EntryId::new(term, index), EntryKind::Command, Bytes::new());
         let entries: Vec<Entry> = ids.iter().map(entry).collect();
         for (position, reply) in pending.take_for(&entries) {
-            reply.complete(
-                entries[position..].iter().map(|entry| Applied { id: entry.id, response: Bytes::new() }),
-            );
+            reply.complete(entries[position..].iter().map(|entry| Applied::local(entry.id, Bytes::new())));
         }
     }
 

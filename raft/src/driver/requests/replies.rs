@@ -11,11 +11,26 @@ use crate::error::ProposeError;
 
 /// A command that was committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Applied {
     /// Its entry.
     pub id: EntryId,
     /// The state machine's response.
     pub response: Bytes,
+    /// Whether this server's state has the command. It is false only after a [forwarded write](crate::Raft::propose_to_leader)
+    /// on a server that is far behind; [`Raft::linearizable_read`](crate::Raft::linearizable_read) then waits for it.
+    pub applied_locally: bool,
+}
+
+impl Applied {
+    pub(in crate::driver) const fn local(id: EntryId, response: Bytes) -> Self {
+        Self { id, response, applied_locally: true }
+    }
+
+    /// A response that has crossed the network, or is about to.
+    pub(in crate::driver) const fn remote(id: EntryId, response: Bytes) -> Self {
+        Self { id, response, applied_locally: false }
+    }
 }
 
 pub(in crate::driver) type ProposalResult = Result<Applied, ProposeError>;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use raft_types::{LogIndex, Time};
 
 use crate::core::SnapshotMeta;
-use crate::driver::apply::Work;
 
 /// Keeps the state machine's work in order, one item at a time: a restore, then the entries after it.
 pub(in crate::driver) struct Feed {
@@ -46,10 +45,15 @@ impl Feed {
         self.restore.is_some()
     }
 
-    pub(in crate::driver) fn next_restore(&mut self) -> Option<Work> {
+    /// Whether a snapshot is waiting or being restored.
+    pub(in crate::driver) const fn is_restoring(&self) -> bool {
+        self.restore.is_some() || (self.is_busy && self.since.is_none())
+    }
+
+    pub(in crate::driver) fn next_restore(&mut self) -> Option<SnapshotMeta> {
         let meta = self.restore.take()?;
         self.dispatched = meta.last.index;
-        Some(Work::Restore(meta))
+        Some(meta)
     }
 
     /// Work that begins without a time never counts as stalled.

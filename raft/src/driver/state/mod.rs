@@ -4,6 +4,7 @@ mod feed;
 pub(super) mod foreign_peers;
 pub(super) mod proposals;
 pub(super) mod repair;
+pub(super) mod restore;
 pub(super) mod snapshots;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,8 +17,10 @@ use self::feed::Feed;
 use self::foreign_peers::ForeignPeers;
 use self::proposals::{Backlog, Deferred};
 use self::repair::Repair;
-use self::snapshots::{PendingRestore, SnapshotTasks};
+use self::restore::{Contents, PendingRestore};
+use self::snapshots::SnapshotTasks;
 use super::apply::{Apply, ReentryGuard};
+use super::apply_load::ApplyLoad;
 use super::disk::Disk;
 use super::executor::Jobs;
 use super::metrics::{LeadershipPublisher, collect_metrics};
@@ -73,6 +76,10 @@ pub(super) struct Actor {
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
     pub(super) foreign_peers: ForeignPeers,
     pub(super) pending_restore: Option<PendingRestore>,
+    pub(super) contents: Contents,
+    pub(super) load: ApplyLoad,
+    /// See [`Metrics::called_by`](crate::Metrics::called_by).
+    pub(super) called_by: Option<crate::core::Peer>,
     pub(super) pending: Pending,
     pub(super) deferred: Deferred,
     pub(super) backlog: Backlog,
@@ -155,6 +162,9 @@ impl Actor {
             waiters: BTreeMap::new(),
             foreign_peers: ForeignPeers::default(),
             pending_restore: None,
+            contents: Contents::default(),
+            load: ApplyLoad::default(),
+            called_by: None,
             pending: Pending::default(),
             deferred: Deferred::default(),
             backlog: Backlog::default(),

@@ -1,18 +1,16 @@
 //! The snapshots that are being taken, received, sent or restored, and the requests that wait for them.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_types::{ClusterId, EntryId, LogIndex, Term, Time};
+use raft_types::{ClusterId, LogIndex, Term, Time};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::core::{ExpectedPeer, Peer, Request, RequestId, SnapshotMeta};
+use crate::core::{ExpectedPeer, Peer, Request, SnapshotMeta};
 use crate::driver::requests::repair::RepairReply;
 use crate::error::SnapshotError;
 use crate::transport::{Responder, ResumeOffset};
@@ -147,24 +145,5 @@ impl SnapshotTasks {
         for waiter in self.waiters.drain(..) {
             let _ = waiter.reply.send(Err(SnapshotError::NothingNew));
         }
-    }
-}
-
-/// A snapshot that the application supplied for a restore, while it is being stored.
-pub(in crate::driver) struct PendingRestore {
-    /// The request that waits for the restore to finish.
-    pub(in crate::driver) request: RequestId,
-    pub(in crate::driver) last: EntryId,
-    /// Settles the race between the job that stores the snapshot and the actor, which may cancel it. The snapshot
-    /// becomes durable only if the job sets this flag first.
-    pub(in crate::driver) decided: Arc<AtomicBool>,
-    /// The metadata to store, the size of the state, and the state, until storing begins.
-    pub(in crate::driver) waiting: Option<(SnapshotMeta, u64, Box<dyn io::Read + Send>)>,
-}
-
-impl PendingRestore {
-    /// Cancels storing, so that the snapshot never becomes durable. Returns false if it is too late.
-    pub(in crate::driver) fn cancel(&self) -> bool {
-        !self.decided.swap(true, Ordering::AcqRel)
     }
 }

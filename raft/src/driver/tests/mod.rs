@@ -20,7 +20,8 @@ use tokio_util::sync::CancellationToken;
 use super::executor::Jobs;
 use super::reads::Reader;
 use super::resume::StorageInfo;
-use super::state::snapshots::{InboundTransfer, PendingRestore, SnapshotWaiter};
+use super::state::restore::{PendingRestore, Stage};
+use super::state::snapshots::{InboundTransfer, SnapshotWaiter};
 use super::state::{Actor, Parts};
 use crate::core::{
     Effect, Entry, EntryKind, HardState, Input, Peer, Persisted, RaftCore, Request, RequestId, Response,
@@ -126,7 +127,7 @@ fn voters(ids: &[&str]) -> Configuration {
 
 fn meta(last: EntryId) -> SnapshotMeta {
     let configuration = voters(&["a", "b", "c", "d"]).with_raw_cluster_id(CLUSTER.0);
-    SnapshotMeta { last, configuration, configuration_index: LogIndex(1), size: 0 }
+    SnapshotMeta { last, configuration, configuration_index: LogIndex(1), size: 0, annex: Default::default() }
 }
 
 const fn after_base(count: u64) -> EntryId {
@@ -150,7 +151,9 @@ fn settle(actor: &mut Actor, is_elected: bool) {
             Effect::Persist(write) => actor.step(Input::Persisted { through: write.id }),
             Effect::Send { to, sequence, request, .. } if is_elected => {
                 let response = match request {
-                    Request::PreVote { term, .. } => Response::PreVote { term, granted, incarnation },
+                    Request::PreVote { term, .. } => {
+                        Response::PreVote { term, granted, incarnation, is_empty: false }
+                    }
                     Request::Vote { term, .. } => Response::Vote { term, granted, incarnation },
                     _ => continue,
                 };
@@ -207,7 +210,8 @@ const RECEIVING: Change = |it| {
 };
 const STORING_BACKUP: Change = |it| {
     let (request, last) = (RequestId(1), after_base(9));
-    it.pending_restore = Some(PendingRestore { request, last, decided: Arc::default(), waiting: None });
+    it.pending_restore =
+        Some(PendingRestore { request, last, decision: Default::default(), stage: Stage::Job });
 };
 const ROLLED_BACK: Change = |it| {
     let (term, prev) = (Term(3), EntryId::new(3, 20));

@@ -38,6 +38,9 @@ struct MetaJson<'a> {
     /// An extension to hashicorp/raft.
     #[serde(skip_serializing_if = "Option::is_none")]
     history: Option<&'a History>,
+    /// Another, in Base64.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    annex: String,
 }
 
 #[derive(Serialize)]
@@ -134,6 +137,7 @@ impl StoredMeta {
             size: meta.size,
             crc: crc.map(|crc| BASE64.encode(crc.to_be_bytes())),
             history: meta.configuration.history(),
+            annex: BASE64.encode(&meta.annex),
         };
         // These characters occur only inside JSON strings, so a global replacement is safe.
         let text = serde_json::to_string(&json)?
@@ -168,6 +172,8 @@ impl StoredMeta {
         let crc = <[u8; 8]>::try_from(crc).map_err(|_| "CRC is not 8 bytes long")?;
         let history = object.get("History").ok().map(History::deserialize).transpose();
         let history = history.map_err(|error| format!("History is invalid: {error}"))?;
+        let annex = object.get("Annex").ok().and_then(Value::as_str).unwrap_or_default();
+        let annex = BASE64.decode(annex).map_err(|error| format!("Annex is invalid: {error}"))?;
         Ok(Self {
             meta: SnapshotMeta {
                 last: EntryId {
@@ -179,6 +185,7 @@ impl StoredMeta {
                     .with_history(history),
                 configuration_index: LogIndex(object.term_or_index("ConfigurationIndex")?),
                 size: object.number("Size")?,
+                annex: annex.into(),
             },
             crc: Some(u64::from_be_bytes(crc)),
         })

@@ -222,7 +222,12 @@ fn missing_pre_vote_support_counts_as_granted() {
     let response = read_response(frame(), &"n2".into(), Some(Term(5)));
     assert_eq!(
         response,
-        Ok(Response::PreVote { term: Term(4), granted: true, incarnation: Incarnation::BOOTSTRAP })
+        Ok(Response::PreVote {
+            term: Term(4),
+            granted: true,
+            incarnation: Incarnation::BOOTSTRAP,
+            is_empty: false
+        })
     );
     assert!(matches!(read_response(frame(), &"n2".into(), None), Err(InvalidMessage::PeerError(_))));
 }
@@ -310,7 +315,13 @@ fn any_request() -> impl Strategy<Value = Request> {
         proptest::option::of(term()).prop_map(|term| Request::TimeoutNow { term }),
         (term(), id(), any_number(), any_number()).prop_map(|(term, last, index, size)| {
             let configuration_index = LogIndex(index);
-            let meta = SnapshotMeta { last, configuration: configuration(), configuration_index, size };
+            let meta = SnapshotMeta {
+                last,
+                configuration: configuration(),
+                configuration_index,
+                size,
+                annex: Default::default(),
+            };
             Request::InstallSnapshot { term, meta }
         }),
     ]
@@ -332,7 +343,10 @@ fn any_response() -> impl Strategy<Value = (Call, Response)> {
                 },
             ),
             1 => (Call::RequestVote, Response::Vote { term, granted: flag, incarnation }),
-            2 => (Call::RequestPreVote, Response::PreVote { term, granted: flag, incarnation }),
+            2 => (
+                Call::RequestPreVote,
+                Response::PreVote { term, granted: flag, incarnation, is_empty: false },
+            ),
             3 => (Call::InstallSnapshot, Response::InstallSnapshot { term, success: flag, incarnation }),
             4 => (Call::ReadIndex, Response::ReadIndex { term, index: flag.then_some(last_log) }),
             _ => (Call::TimeoutNow, Response::TimeoutNow),

@@ -156,6 +156,7 @@ fn snapshot_meta() -> SnapshotMeta {
         configuration: configuration(),
         configuration_index: LogIndex(4),
         size: 0,
+        annex: Default::default(),
     }
 }
 
@@ -225,7 +226,7 @@ async fn every_request_type_round_trips() {
     let calls = [
         (
             Request::PreVote { term, last },
-            Response::PreVote { term, granted: true, incarnation: INCARNATION },
+            Response::PreVote { term, granted: true, incarnation: INCARNATION, is_empty: false },
         ),
         (
             Request::Vote { term, last, transfer: true },
@@ -316,10 +317,10 @@ async fn votes_are_not_blocked_by_read_index() {
     let (term, last) = (Term(3), EntryId::new(2, 8));
     let vote = a.send(&b.peer, Request::PreVote { term, last });
     let (_, _, responder) = b.request().await;
-    responder.respond(Response::PreVote { term, granted: true, incarnation: INCARNATION });
+    responder.respond(Response::PreVote { term, granted: true, incarnation: INCARNATION, is_empty: false });
     assert_eq!(
         a.response().await,
-        (vote, Response::PreVote { term, granted: true, incarnation: INCARNATION })
+        (vote, Response::PreVote { term, granted: true, incarnation: INCARNATION, is_empty: false })
     );
     unconfirmed.respond(Response::ReadIndex { term, index: None });
     assert_eq!(a.response().await, (read, Response::ReadIndex { term, index: None }));

@@ -157,8 +157,12 @@ fn put_request_vote(request: &RequestVoteRequest, out: &mut BytesMut) {
 
 fn put_install_snapshot(request: &InstallSnapshotRequest, out: &mut BytesMut) {
     out.put_u8(Call::InstallSnapshot.byte());
-    put_map(out, 12 + u8::from(request.checksum.is_some()) + request.header.extension_count());
+    let optional = u8::from(request.annex.is_some()) + u8::from(request.checksum.is_some());
+    put_map(out, 12 + optional + request.header.extension_count());
     request.header.put_addr(out);
+    if let Some(annex) = &request.annex {
+        put_bytes(out, b"Annex", Some(annex));
+    }
     if let Some(checksum) = request.checksum {
         put_number(out, b"Checksum", checksum);
     }

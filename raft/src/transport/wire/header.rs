@@ -21,6 +21,8 @@ pub struct Header {
     pub held: u64,
     /// The cluster ID of the sender, in requests.
     pub epoch: u64,
+    /// In the response to a pre-vote, whether the responder has no state.
+    pub is_empty: bool,
 }
 
 impl Header {
@@ -33,6 +35,7 @@ impl Header {
             b"To" => self.to = from.raw()?,
             b"Incarnation" => self.incarnation = from.unsigned()?,
             b"Held" => self.held = from.unsigned()?,
+            b"Empty" => self.is_empty = from.unsigned()? != 0,
             b"Epoch" => self.epoch = from.unsigned()?,
             _ => return Ok(false),
         }
@@ -51,14 +54,18 @@ impl Header {
 
     /// How many keys [`Header::put_extensions`] writes.
     pub(super) fn extension_count(&self) -> u8 {
-        let numbers = [self.epoch, self.held, self.incarnation];
+        let numbers = [self.is_empty.into(), self.epoch, self.held, self.incarnation];
         u8::from(self.to.is_some()) + numbers.map(|number| u8::from(number != 0)).iter().sum::<u8>()
     }
 
     /// Writes the extension fields, after the standard ones.
     pub(super) fn put_extensions(&self, out: &mut BytesMut) {
-        let numbers: [(&[u8], u64); 3] =
-            [(b"Epoch", self.epoch), (b"Held", self.held), (b"Incarnation", self.incarnation)];
+        let numbers: [(&[u8], u64); 4] = [
+            (b"Empty", self.is_empty.into()),
+            (b"Epoch", self.epoch),
+            (b"Held", self.held),
+            (b"Incarnation", self.incarnation),
+        ];
         for (name, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
             put_number(out, name, number);
         }

@@ -19,11 +19,11 @@
 //! | message | keys |
 //! |---|---|
 //! | all requests | `To`, `Incarnation`, `Held`, `Epoch` (see [`Header`]) |
-//! | append, vote, pre-vote and snapshot responses | `Incarnation` |
+//! | append, vote, pre-vote and snapshot responses | `Incarnation`; for a pre-vote also `Empty` |
 //! | heartbeats and append responses | [`Features`](crate::core::Features) |
 //! | configurations | `Incarnation`, `Epoch`; joint ones also `Outgoing` |
 //! | `TimeoutNow` | `Term` |
-//! | `InstallSnapshot` | `Checksum`, and `Offset` before its response. A history follows its encoded configuration |
+//! | `InstallSnapshot` | `Annex`, `Checksum`, and `Offset` before its response. A history follows its encoded configuration |
 //!
 //! The only added type of request is the read index, with the type byte 128. `repeat.rs` describes the short form of a
 //! repeated message, and `calls.rs` the connection for calls.
@@ -514,6 +514,8 @@ pub struct InstallSnapshotRequest {
     pub size: i64,
     /// The CRC-64 of the state. An extension, sent only to servers that have advertised support.
     pub checksum: Option<u64>,
+    /// An extension: [`SnapshotMeta::annex`](crate::core::SnapshotMeta::annex), unless that is empty.
+    pub annex: Option<Bytes>,
 }
 
 impl Record for InstallSnapshotRequest {
@@ -543,6 +545,7 @@ impl Record for InstallSnapshotRequest {
             b"Configuration" => self.configuration = from.raw()?,
             b"ConfigurationIndex" => self.configuration_index = from.unsigned()?,
             b"Size" => self.size = from.signed()?,
+            b"Annex" => self.annex = from.raw()?,
             b"Checksum" => self.checksum = optional_number(from)?,
             _ => return self.header.read_field(name, from),
         }

@@ -108,6 +108,7 @@ fn recovered_state_survives_next_power_failure() {
                 configuration: Configuration::default(),
                 configuration_index: LogIndex(0),
                 size: 0,
+                annex: Default::default(),
             };
             snapshots.create(&meta)?.finish().map(drop)
         };

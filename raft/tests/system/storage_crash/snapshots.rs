@@ -20,6 +20,7 @@ fn meta(term: u64, index: u64) -> SnapshotMeta {
         configuration: Configuration::new(vec![Server::voter("a", "a:1"), Server::nonvoter("b", "b:1")]),
         configuration_index: LogIndex(1),
         size: 0,
+        annex: Default::default(),
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::health::ApplyLag;
 use futures_util::FutureExt as _;
 use raft::{LogIndex, Role};
 use tokio::runtime::Handle;
@@ -20,7 +21,7 @@ const STALLED_TICKS: u32 = 14;
 pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
     // An empty task that does not finish shows that the runtime is blocked.
     let mut probe = runtime.spawn(async {}.boxed());
-    let mut applied = LogIndex::ZERO;
+    let (mut applied, mut lag) = (LogIndex::ZERO, ApplyLag::default());
     let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
     loop {
         ticks::next(TICK).await;
@@ -37,11 +38,14 @@ pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
         let is_stalled = metrics.applied_index == applied && metrics.commit_index > applied && !is_exempt;
         applied = metrics.applied_index;
         stalled_ticks = if is_stalled { stalled_ticks.saturating_add(1) } else { 0 };
+        let exceeds = |limit| lag.exceeds(limit, applied, metrics.commit_index, replica.raft.now());
+        let is_late = replica.raft.apply_stall_limit().is_some_and(exceeds) && !is_exempt;
         let problems = [
             (blocked_ticks >= STALLED_TICKS, "the application's runtime is blocked"),
             (stalled_ticks >= STALLED_TICKS && obstacle.is_some(), obstacle.unwrap_or_default()),
             (stalled_ticks >= STALLED_TICKS && is_restoring, "the state machine is restoring a snapshot"),
             (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
+            (is_late, "the state machine is further behind than apply_stall_limit"),
         ];
         let stall = problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem));
         let before = std::mem::replace(&mut *replica.progress.stall_reason.lock(), stall);

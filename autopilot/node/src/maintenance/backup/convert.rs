@@ -61,6 +61,7 @@ pub fn write_database<D: Durable>(name: &str, format: u32, view: &D::View, to: &
             configuration: Configuration::default(),
             configuration_index: LogIndex::ZERO,
             size: state.stream_position()?,
+            annex: Default::default(),
         };
         state.rewind()?;
         archive::write(to, (meta, Box::new(state)), &application, &CancellationToken::new())

@@ -199,6 +199,7 @@ async fn restore_from_file(
         configuration: Configuration::default(),
         configuration_index: LogIndex::ZERO,
         size,
+        annex: Default::default(),
     };
     loop {
         file.rewind().map_err(write_error)?;
@@ -232,6 +233,9 @@ fn restore_error(error: RestoreError) -> ApiError {
     match error {
         RestoreError::NotLeader { .. } => ApiError::NoLeader,
         RestoreError::OutcomeUnknown => ApiError::OutcomeUnknown(error.to_string()),
+        RestoreError::Rejected(cause) if cause.kind() == io::ErrorKind::StorageFull => write_error(cause),
+        RestoreError::Rejected(_) => ApiError::BadRequest(error.to_string()),
+        RestoreError::NotSaved(_) => ApiError::Unavailable(error.to_string()),
         error => ApiError::Unavailable(format!("nothing was restored: {error}")),
     }
 }

@@ -20,6 +20,7 @@ fn meta(size: usize) -> Meta {
         configuration: Configuration::new(vec![server]),
         configuration_index: LogIndex(7),
         size: size as u64,
+        annex: Default::default(),
     };
     Meta::new(&snapshot, &Application::new(Application::AGENT), 1_797_638_240_359)
 }

@@ -155,7 +155,7 @@ impl<'a> Response<'a> {
         let Header { last, configuration, configuration_index, size } =
             serde_json::from_slice(&self.exactly(length).await?)?;
         self.last = Some(last);
-        Ok(SnapshotMeta { last, configuration, configuration_index, size })
+        Ok(SnapshotMeta { last, configuration, configuration_index, size, annex: Default::default() })
     }
 
     /// Passes the state on, until it ends or its reader is dropped.

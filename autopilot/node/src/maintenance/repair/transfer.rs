@@ -65,7 +65,7 @@ pub(super) struct SnapshotStream {
 impl SnapshotStream {
     /// Blocks, because the skipped bytes are part of the checksum.
     pub(super) fn new((meta, state): (SnapshotMeta, SnapshotState), mut offset: usize) -> io::Result<Self> {
-        let SnapshotMeta { last, configuration, configuration_index, size } = meta;
+        let SnapshotMeta { last, configuration, configuration_index, size, .. } = meta;
         let mut stream = Self { pending: Vec::new(), state: Some(state), checksum: crc32fast::Hasher::new() };
         let json = serde_json::to_vec(&Header { last, configuration, configuration_index, size })?;
         crate::machine::control::encoding::put_bytes(&mut stream.pending, &json);

@@ -118,6 +118,7 @@ pub(super) fn translate(input: &Input, incarnations: &mut Incarnations) -> SpecI
         | Input::Persisted { .. }
         | Input::StorageFailed
         | Input::Applied { .. }
+        | Input::Committed { .. }
         | Input::SnapshotTaken { .. }
         | Input::Propose { .. }
         | Input::Barrier { .. }

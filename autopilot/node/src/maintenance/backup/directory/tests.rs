@@ -139,8 +139,13 @@ fn branch(mark: u32, last: u64) -> History {
 fn add(directory: &Directory, history: History, cluster_name: Option<&str>) {
     let path = add_old(directory, history.cluster().unwrap(), history.last().index.0);
     let configuration = Configuration::default();
-    let snapshot =
-        SnapshotMeta { last: history.last(), configuration, configuration_index: LogIndex(1), size: 0 };
+    let snapshot = SnapshotMeta {
+        last: history.last(),
+        configuration,
+        configuration_index: LogIndex(1),
+        size: 0,
+        annex: Default::default(),
+    };
     let lineage = Some(Lineage { cluster_name: cluster_name.map(str::to_owned), history });
     let meta = Meta { lineage, ..Meta::new(&snapshot, &Application::new("app"), 0) };
     let mut archive = Vec::new();

@@ -37,6 +37,7 @@ async fn download(
                 configuration: Configuration::default(),
                 configuration_index: LogIndex(1),
                 size,
+                annex: Default::default(),
             };
             let mut stream = SnapshotStream::new((meta, Box::new(io::Cursor::new(state.clone()))), offset)?;
             while target.starts_with(PATH) && stream.write(&mut body)? {}
