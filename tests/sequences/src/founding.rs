@@ -115,9 +115,13 @@ async fn play(incidents: &[Incident], last: usize, seed: u64) -> Verdict {
         }
         it.suffer(*incident).await;
     }
-    let deadline = Instant::now() + FORMATION_MAX;
-    while !it.has_formed() && Instant::now() < deadline {
-        it.step(STEP * 10).await?;
+    it.wait_for_formation().await?;
+    // A leader has called a founder, and then lost the only log. The founders cannot know that, and ask for a restart.
+    if !it.has_reached(Moment::Written) && it.count(|metrics| metrics.called_by.is_some()) > 0 {
+        for founder in 0..FOUNDERS.len() {
+            it.suffer(Incident { at: Moment::Started, founder, is_wipe: false }).await;
+        }
+        it.wait_for_formation().await?;
     }
     if !it.has_formed() {
         return if it.has_lost_quorum() {
@@ -152,6 +156,14 @@ impl Formation {
             Moment::Elected => self.count(|it| it.role == Role::Leader) > 0,
             Moment::Committed => self.count(|it| it.commit_index.0 > 0) > 0,
         }
+    }
+
+    async fn wait_for_formation(&mut self) -> Verdict {
+        let deadline = Instant::now() + FORMATION_MAX;
+        while !self.has_formed() && Instant::now() < deadline {
+            self.step(STEP * 10).await?;
+        }
+        Ok(())
     }
 
     fn has_formed(&self) -> bool {
