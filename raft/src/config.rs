@@ -50,8 +50,7 @@ pub struct Config {
     /// timeout. Leases do not depend on it. (`LeaderLeaseTimeout` of hashicorp/raft.)
     pub leader_lease_timeout: Option<Duration>,
     /// Run a pre-vote before starting an election (Raft dissertation, section 9.6). Default true.
-    /// Without it, give all servers the same election timeout. Otherwise a bootstrapped server that no leader
-    /// has reached yet can prevent every election that needs its vote.
+    /// A server with only the first entry always does.
     pub pre_vote: bool,
     /// Maximum entries per append request. Default 1,024; at least 1, at most 65,536, because receivers
     /// reject larger messages, which would stop replication permanently.

@@ -4,11 +4,10 @@
 
 use std::time::Duration;
 
-use raft::{ClusterId, EntryId, LogIndex, ServerId};
+use raft::{ClusterId, LogIndex, ServerId};
 
 use super::World;
 use crate::check::liveness;
-use crate::server::SimServer;
 
 impl World {
     /// Like [`World::run_until`], but waits once more if the operator has ended a dead end.
@@ -35,15 +34,6 @@ impl World {
             } else if self.has_missed_cluster_id(node) || self.has_abandoned_cluster_id(node) {
                 self.record_coverage("servers emptied for a missed cluster id");
                 self.wipe_disk(node);
-                self.start(node);
-                has_acted = true;
-            } else if self.outruns_elections(node) {
-                self.record_coverage("servers restarted with pre-vote");
-                // The servers in this set have the opposite of the common setting.
-                if !self.options.mixed_pre_vote.remove(&node) {
-                    self.options.mixed_pre_vote.insert(node);
-                }
-                self.crash(node);
                 self.start(node);
                 has_acted = true;
             }
@@ -94,22 +84,5 @@ impl World {
             && core.cluster().is_some_and(ClusterId::is_assigned)
             && core.cluster() != first.cluster()
             && core.configuration_at(core.commit_index()).1.cluster().is_none()
-    }
-
-    /// Whether a separately bootstrapped server, which no leader has reached, raises its term faster than the others
-    /// campaign. They ignore its requests, so each of their elections comes with an outdated term.
-    fn outruns_elections(&self, node: usize) -> bool {
-        let (server, core) = (&self.servers[node], self.core(node));
-        let is_outrun = |other: &SimServer| {
-            other.election_timeout > server.election_timeout
-                && other
-                    .core
-                    .as_ref()
-                    .is_some_and(|it| it.last() > core.last() && it.cluster() != core.cluster())
-        };
-        liveness::established_leader(&self.servers).is_none()
-            && !self.options.config_of(node, server.generation).pre_vote
-            && core.last() == EntryId::new(1, 1)
-            && self.servers.iter().any(is_outrun)
     }
 }

@@ -49,8 +49,8 @@ fn leader_overlap_stays_within_bound() {
     for seed in 0..200 {
         let mut world = World::new(seed);
         let peers = &NAMES[..world.rng.random_range(2..=5)];
-        world.config.leader_quorum_timeout = seconds(if seed % 2 == 0 { 6 } else { 12 });
-        let bound = world.config.leader_quorum_timeout - world.config.heartbeat_timeout;
+        world.config.leader_quorum_timeout = if seed % 2 == 0 { Duration::ZERO } else { seconds(12) };
+        let bound = world.config.leader_quorum_timeout.saturating_sub(world.config.heartbeat_timeout);
         world.loss_percent = world.rng.random_range(0..30);
         let max_delay = if seed % 5 == 0 { 10_000 } else { 2000 };
         world.max_delay = Duration::from_millis(world.rng.random_range(1..max_delay));

@@ -104,7 +104,11 @@ impl World {
         Self {
             now: Time::ZERO,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
-            config: ElectionConfig::new("", ["placeholder"]),
+            // The timeout of holster, whose tests add four servers at once to a leader.
+            config: ElectionConfig {
+                leader_quorum_timeout: seconds(12),
+                ..ElectionConfig::new("", ["placeholder"])
+            },
             loss_percent: 0,
             max_delay: Duration::from_millis(20),
             holster: BTreeSet::new(),

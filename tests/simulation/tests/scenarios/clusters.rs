@@ -162,9 +162,9 @@ fn server_with_abandoned_id_joins_only_after_wipe() {
     assert_eq!(world.counter("servers emptied for a missed cluster id"), 1);
 }
 
-/// A documented limit. The others ignore the server's vote requests, and so never learn its term in time.
+/// The others ignore the server's vote requests, so they would never learn its term in time if it kept raising that.
 #[test]
-fn unreached_initial_voter_with_short_timeout_needs_pre_vote() {
+fn unreached_initial_voter_with_short_timeout_prevents_no_election() {
     let config = raft::Config { pre_vote: false, election_timeout: seconds(2), ..raft::Config::default() };
     let options = Options { distinct_cluster_ids: true, config: config.clone(), ..Options::fault_free(3, 0) };
     let mut world = World::new(options);
@@ -179,7 +179,6 @@ fn unreached_initial_voter_with_short_timeout_needs_pre_vote() {
     world.crash(leader);
     (world.servers[leader].permanently_down, world.servers[leader].replaced) = (true, true);
     world.assert_converges();
-    assert_eq!(world.counter("servers restarted with pre-vote"), 1);
 }
 
 /// Right after bootstrap, a server with an old disk sends a request under the third member's name.

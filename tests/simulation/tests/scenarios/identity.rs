@@ -118,9 +118,14 @@ fn d12_late_initial_voter_is_admitted() {
     options.bootstrap_all = false;
     let mut world = World::new(options);
     world.crash(2);
+    world.run_for(seconds(10));
+    assert!(!world.leads(0), "the first election waits for every voter");
+    world.request_filter =
+        Some(Box::new(|_, to, request| to != 2 || matches!(request, Request::PreVote { .. })));
+    world.start(2);
     let leader = world.leader();
     commit(&mut world, leader, 3);
-    world.start(2);
+    world.request_filter = None;
     commit(&mut world, leader, 3);
     world.run_for(seconds(2));
     let id = world.servers[2].peer.id.clone();
