@@ -191,8 +191,8 @@ async fn attempt(raft: &Raft, joining: &Joining, founders: &Founders) {
 
 fn belongs_to_cluster(member: &ServerId) -> String {
     format!(
-        "{member} belongs to a cluster, which needs a leader to admit this server; if most of its voters have lost their \
-         disks, only a recovery with peers.json gives it one"
+        "{member} belongs to a cluster, which needs a leader to admit this server; its first election waits for every \
+         founder, and if most of its voters have lost their disks, only a recovery with peers.json gives it one"
     )
 }
 

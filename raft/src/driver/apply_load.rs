@@ -1,7 +1,7 @@
 //! Judges by measured time whether the state machine keeps up, and how many entries it gets at once.
 //!
-//! The time per entry is that of the faster of the last two batches, so one long command says nothing. A short batch says
-//! nothing either, because a cost per batch, such as a sync, would seem to be one per entry.
+//! The time per entry is that of the faster of the last two batches, so one long command says nothing. A cost per batch, such
+//! as a sync, is left out. It shows when two batches differ in size.
 
 use std::time::Duration;
 
@@ -25,6 +25,10 @@ pub(super) struct ApplyLoad {
     is_applying: bool,
     /// The time per entry of the last two batches, newest first. Zero for one that kept up.
     entry_times: [Duration; 2],
+    /// The entries and the time of the last batch with a client's command.
+    measured: Option<(u64, Duration)>,
+    /// The part of a batch's time that does not grow with its size.
+    fixed_time: Duration,
     /// How many entries the last batch would have managed in [`BATCH_TIME`].
     batch_entries: u64,
 }
@@ -32,6 +36,7 @@ pub(super) struct ApplyLoad {
 #[derive(Clone, Copy)]
 struct Batch {
     entries: u64,
+    has_commands: bool,
     began_at: Time,
     /// Its first entry has waited since then at most.
     waiting_since: Time,
@@ -43,16 +48,19 @@ struct Batch {
 
 impl ApplyLoad {
     pub(super) fn batch_entries_max(&self) -> u64 {
-        self.batch_entries.max(BATCH_ENTRIES_MIN)
+        // Batches of one size would never show their fixed time.
+        let was_smallest = self.measured.is_some_and(|(entries, _)| entries == BATCH_ENTRIES_MIN);
+        self.batch_entries.max(if was_smallest { BATCH_ENTRIES_MIN * 3 / 2 } else { BATCH_ENTRIES_MIN })
     }
 
-    pub(super) fn begin(&mut self, now: Time, entries: u64, is_cut: bool) {
+    pub(super) fn begin(&mut self, now: Time, entries: u64, has_commands: bool, is_cut: bool) {
         let waiting_since = match self.batch {
             Some(previous) if previous.is_cut => previous.waiting_since,
             Some(previous) if previous.is_followed => previous.began_at,
             _ => now,
         };
-        self.batch = Some(Batch { entries, began_at: now, waiting_since, is_cut, is_followed: false });
+        self.batch =
+            Some(Batch { entries, has_commands, began_at: now, waiting_since, is_cut, is_followed: false });
         self.is_applying = true;
     }
 
@@ -60,8 +68,14 @@ impl ApplyLoad {
         let is_applying = std::mem::take(&mut self.is_applying);
         let Some(batch) = self.batch.as_mut().filter(|_| is_applying) else { return };
         batch.is_followed = is_followed;
-        let entry_time = took.div_f64(batch.entries.max(1) as f64);
-        let is_telling = took >= SLOW_BATCH || batch.is_cut;
+        let previous = if batch.has_commands { self.measured.replace((batch.entries, took)) } else { None };
+        if let Some(time) = previous.and_then(|previous| fixed_time(previous, (batch.entries, took))) {
+            self.fixed_time = time;
+        }
+        let entry_time = took.saturating_sub(self.fixed_time).div_f64(batch.entries.max(1) as f64);
+        // Commands that come one at a time have not queued, however long they take.
+        let is_alone = batch.entries == 1 && previous.is_some_and(|(entries, _)| entries == 1);
+        let is_telling = (took >= SLOW_BATCH || batch.is_cut) && !is_alone;
         self.entry_times = [if is_telling { entry_time } else { Duration::ZERO }, self.entry_times[0]];
         self.batch_entries =
             u64::try_from(BATCH_TIME.as_nanos() / entry_time.as_nanos().max(1)).unwrap_or(u64::MAX);
@@ -80,6 +94,16 @@ impl ApplyLoad {
     }
 }
 
+/// Extrapolates to a batch without entries, if the two differ enough in size.
+fn fixed_time(first: (u64, Duration), second: (u64, Duration)) -> Option<Duration> {
+    let ((few, short), (many, long)) = (first.min(second), first.max(second));
+    if many * 2 < few * 3 || many == few {
+        return None;
+    }
+    let growth = long.saturating_sub(short).mul_f64(few as f64 / (many - few) as f64);
+    Some(short.saturating_sub(growth).min(long))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,11 +112,11 @@ mod tests {
     fn after(batches: &[(u64, u64)]) -> (ApplyLoad, Time) {
         let (mut load, mut now) = (ApplyLoad::default(), Time::ZERO);
         for (entries, millis) in batches {
-            load.begin(now, *entries, false);
+            load.begin(now, *entries, true, false);
             load.finish(Duration::from_millis(*millis), true);
             now = now + Duration::from_millis(*millis);
         }
-        load.begin(now, 1, false);
+        load.begin(now, 1, true, false);
         (load, now)
     }
 
@@ -108,6 +132,26 @@ mod tests {
         for batches in [[(1, 5), (1, 5)], [(100, 1), (1, 60_000)], [(1, 60_000), (100, 1)]] {
             let (load, now) = after(&batches);
             assert!(!load.is_overloaded(now + Duration::from_secs(20), 1_000_000), "{batches:?}");
+        }
+    }
+
+    #[test]
+    fn cost_per_batch_neither_limits_batches_nor_is_an_overload() {
+        let (mut load, mut now, mut waiting) = (ApplyLoad::default(), Time::ZERO, 3000);
+        for batch in 0..20 {
+            let entries = waiting.min(load.batch_entries_max());
+            load.begin(now, entries, true, entries < waiting);
+            assert!(batch < 2 || (entries == waiting && !load.is_overloaded(now, waiting + 480)), "{batch}");
+            load.finish(Duration::from_millis(1200), true);
+            (now, waiting) = (now + Duration::from_millis(1200), waiting - entries + 480);
+        }
+    }
+
+    #[test]
+    fn long_commands_count_only_once_they_queue() {
+        for (second, expected) in [((1, 5000), false), ((5, 25_000), true)] {
+            let (load, now) = after(&[(1, 5000), second]);
+            assert_eq!(load.is_overloaded(now, 10), expected);
         }
     }
 

@@ -8,6 +8,7 @@ use super::apply::Work;
 use super::apply_load::ApplyLoad;
 use super::state::Actor;
 use super::state::restore::Contents;
+use crate::core::landmark::is_client_write;
 use crate::core::{Consumer, Input, Role};
 use crate::state_machine::persistence::Persistence;
 use crate::telemetry;
@@ -77,7 +78,8 @@ impl Actor {
             // Without entries, a fetch brings them.
             let Some(last) = entries.last().map(|entry| entry.id.index) else { return };
             self.feed.set_dispatched(last);
-            self.load.begin(self.now(), entries.len() as u64, last < self.apply_limit());
+            let has_commands = entries.iter().any(|entry| is_client_write(&entry.kind, &entry.extensions));
+            self.load.begin(self.now(), entries.len() as u64, has_commands, last < self.apply_limit());
             if last < self.core.first_cached_index() && last <= self.core.start_index() {
                 return self.submit_work(Work::Replay(entries));
             }

@@ -93,7 +93,10 @@ impl BootstrapStatus {
     pub(crate) fn text(&self, expect: u32) -> String {
         match self {
             Self::ClusterExists { name } => {
-                format!("{name} is part of a cluster; this server is waiting to be added to it")
+                format!(
+                    "{name} is part of a cluster; this server is waiting to be added to it. If that cluster is new, its \
+                     first election waits for every server that formed it"
+                )
             }
             Self::ClusterUnreachable { name } => format!(
                 "this server does not bootstrap a cluster, because it has seen {name} in an existing one, which it \
