@@ -136,6 +136,8 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
         members.iter().for_each(|server| this.start(&server.id, &server.address));
         if THROUGH_FOLLOWER {
             this.form(&members);
+            // The judge's clock starts with the cluster, and the founders listen before they create it.
+            this.started_at += Duration::from_secs(5);
         } else {
             let first = this.running[&members[0].id].raft();
             this.complete(first.bootstrap(Configuration::new(members))).expect("the server is new");
