@@ -63,7 +63,10 @@ def play(player: Player) -> None:
     inspect(player)
     override(player)
     # Before the overrides, the leader may have had no event to count.
-    player.http("GET /v1/agent/metrics", at=1, exact=False)
+    metrics = player.cluster.request("GET /v1/agent/metrics").json()
+    # The labels depend on which events have occurred, such as a round during the drain.
+    fields = {kind: sorted(metrics[kind][0]) for kind in ("Counters", "Gauges")}
+    player.record("the fields of the metrics", True, fields | {"all": sorted(metrics)})
     player.http("PUT /v1/kv/a", b"saved")
     backups = [player.http(f"GET /v1/snapshot?{mode}", at=1, exact=False).body for mode in ("stale", "consistent")]
     player.http("PUT /v1/kv/a", b"later")
