@@ -342,9 +342,7 @@ fn open_stores(
     machine: &mut dyn StateMachine,
 ) -> Result<Stores, StartError> {
     let options = LogOptions::default();
-    if let Some(recovery) =
-        recover_from_file(&mut directory, id, options.clone(), SNAPSHOTS_RETAINED, machine)?
-    {
+    if let Some(recovery) = recover_from_file(&mut directory, id, options, SNAPSHOTS_RETAINED, machine)? {
         tracing::warn!("applied {PEERS_FILE}: {recovery}");
     }
     Ok((Box::new(directory.log(options)?), Arc::new(directory.snapshots(SNAPSHOTS_RETAINED)?)))

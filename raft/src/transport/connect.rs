@@ -1,4 +1,5 @@
 //! Connects to a name, whose name server may be slow, and whose addresses may not all respond.
+#![allow(clippy::disallowed_methods, reason = "a lookup runs in a task, so that it outlives its dial")]
 
 use std::collections::BTreeMap;
 use std::io;

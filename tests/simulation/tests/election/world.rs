@@ -101,14 +101,13 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(seed: u64) -> Self {
+        let mut config = ElectionConfig::new("", ["placeholder"]);
+        // The timeout of holster, whose tests add four servers at once to a leader.
+        config.leader_quorum_timeout = seconds(12);
         Self {
             now: Time::ZERO,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
-            // The timeout of holster, whose tests add four servers at once to a leader.
-            config: ElectionConfig {
-                leader_quorum_timeout: seconds(12),
-                ..ElectionConfig::new("", ["placeholder"])
-            },
+            config,
             loss_percent: 0,
             max_delay: Duration::from_millis(20),
             holster: BTreeSet::new(),
