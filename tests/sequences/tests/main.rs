@@ -281,3 +281,8 @@ fn removal_at_the_return_of_a_voter_may_precede_the_promotion() {
     ];
     play::<Model>(OnePerZone, &events);
 }
+
+#[test]
+fn idle_leader_has_stored_that_its_standby_is_stable() {
+    play::<Servers>(Setup { round_trip_millis: 200, ..Standby.into() }, &[(AtOnce, Absence("n1"))]);
+}

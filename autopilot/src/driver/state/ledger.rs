@@ -153,8 +153,10 @@ impl LedgerStore {
 
     /// Like [`LedgerStore::try_store`], unless the next leader can derive the ledger from the stored one.
     pub(crate) async fn store_if_changed(&mut self, cx: &mut Context) {
-        let stored =
-            self.stored.as_ref().filter(|_| cx.external.cluster.time_since_previous_leader().is_some());
+        // The next leader may age the ledger too little, and must still know a standby that has become stable.
+        let may_skip = cx.external.cluster.time_since_previous_leader().is_some()
+            && !cx.run.is_ledger_outdated(&cx.state());
+        let stored = self.stored.as_ref().filter(|_| may_skip);
         if stored.is_some_and(|stored| export(cx).repeats(stored, &cx.run.settings())) {
             return cx.run.stored(cx.now());
         }
