@@ -146,7 +146,7 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
             }
             pending().await
         };
-        let health = self.complete(async {
+        let mut health = self.complete(async {
             tokio::select! {
                 biased;
                 never = record_rounds => never,
@@ -154,6 +154,8 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
             }
         })?;
         known.push(own());
+        // The leader's handle adds this one, and its autopilot does not know it.
+        health.findings.retain(|finding| finding.code != "founders-gone");
         let reported = Some((public_part(&health.state), health.findings));
         assert!(known.contains(&reported), "a follower reports {reported:?}, the leader {known:?}");
         Ok(())
