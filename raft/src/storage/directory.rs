@@ -45,7 +45,8 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Opens the directory, creating it with owner-only permissions if needed.
+    /// Opens the directory, creating it with owner-only permissions if needed. From one that exists, it removes the access
+    /// of all users but the owner and the group.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another process is using it, [`StorageError::Foreign`] if it contains
@@ -57,7 +58,16 @@ impl DataDirectory {
             let locked = || StorageError::Locked { path: link.display().to_string() };
             directory.lock = also_lock_directory(directory.lock, &link).ok_or_else(locked)?;
         }
+        directory.make_private();
         Ok(directory)
+    }
+
+    /// Removes the access of other users again. If the directory belongs to another user, as the root of a volume may, only the
+    /// files in it can be restricted. So call this after the program has created its own there.
+    #[doc(hidden)]
+    pub fn make_private(&self) {
+        #[cfg(unix)]
+        super::privacy::exclude_others(&self.path);
     }
 
     /// Like [`DataDirectory::open`], on the given file system.

@@ -66,6 +66,8 @@ mod lazy;
 mod memory;
 mod pacer;
 #[cfg(unix)]
+mod privacy;
+#[cfg(unix)]
 mod reclaim;
 mod scrub;
 mod snapshot_file;

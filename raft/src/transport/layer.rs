@@ -22,6 +22,7 @@ use tokio::io::AsyncReadExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::SendError;
 use super::connect::Connector;
@@ -36,6 +37,8 @@ pub struct ByteStream {
     read: ReadHalf,
     write: WriteHalf,
     authenticated: Option<Vec<ServerId>>,
+    /// Cancelled once a new connection would be secured in another way, so that this one may be closed soon.
+    pub(super) superseded: Option<CancellationToken>,
 }
 
 impl ByteStream {
@@ -43,7 +46,16 @@ impl ByteStream {
     /// `TokioIo::new(upgraded)`.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
         let (read, write) = tokio::io::split(Exclusive(Mutex::new(Box::pin(stream))));
-        Self { read: Box::new(read), write: Box::new(write), authenticated: None }
+        Self::from_halves(Box::new(read), Box::new(write))
+    }
+
+    pub(super) fn from_halves(read: ReadHalf, write: WriteHalf) -> Self {
+        Self { read, write, authenticated: None, superseded: None }
+    }
+
+    #[cfg(feature = "tls")]
+    pub(super) fn superseded_at(self, token: CancellationToken) -> Self {
+        Self { superseded: Some(token), ..self }
     }
 
     /// Sets the server IDs that the peer is authenticated as. Requests from any other ID are rejected;
@@ -111,7 +123,7 @@ impl From<TcpStream> for ByteStream {
     fn from(stream: TcpStream) -> Self {
         // Unlike `tokio::io::split`, the owned halves need no lock.
         let (read, write) = stream.into_split();
-        Self { read: Box::new(read), write: Box::new(write), authenticated: None }
+        Self::from_halves(Box::new(read), Box::new(write))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod ca;
 mod cluster;
+mod cluster_key;
 mod identity;
 mod migration;
 mod pem_files;

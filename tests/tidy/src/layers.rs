@@ -50,9 +50,11 @@ const LAYERS: &[Layer] = &[
         path: "raft/src/transport",
         crates: &[
             "raft_types",
+            "base64",
             "bytes",
             "crc32fast",
-            // Matches rustls's module `ring`.
+            "p256",
+            "rcgen",
             "ring",
             "serde",
             "serde_json",

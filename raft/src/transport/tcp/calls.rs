@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::super::calls::{CallFailure, OutgoingCall};
 use super::super::convert;
@@ -90,16 +91,17 @@ impl InFlight {
 async fn exchange(
     context: &Context,
     to: &Peer,
-    stream: ByteStream,
+    mut stream: ByteStream,
     queue: &mut mpsc::Receiver<OutgoingCall>,
 ) {
+    let superseded = stream.superseded.take();
     let (read, write) = stream.into_split();
     let in_flight = InFlight { calls: Mutex::default(), capacity: Semaphore::new(CALLS_MAX) };
     let result = tokio::select! {
         // A request that is written after the peer has closed the connection would have an unknown outcome.
         biased;
         result = read_responses(context, to, read, &in_flight) => result,
-        result = write_requests(context, write, queue, &in_flight) => result,
+        result = write_requests(context, write, queue, &in_flight, superseded) => result,
     };
     queue.close();
     if let Err(error) = result {
@@ -114,12 +116,17 @@ async fn write_requests(
     mut write: WriteHalf,
     queue: &mut mpsc::Receiver<OutgoingCall>,
     in_flight: &InFlight,
+    superseded: Option<CancellationToken>,
 ) -> Result<(), SendError> {
     let options = &context.options;
     let mut out = BytesMut::new();
     let mut number = 0;
     while let Ok(first_permit) = in_flight.capacity.acquire().await {
         let Some(first) = queue.recv().await else { break };
+        // Later calls open a new connection, so that none is in flight when this one's key is removed.
+        if superseded.as_ref().is_some_and(CancellationToken::is_cancelled) {
+            queue.close();
+        }
         let now = Instant::now();
         let mut next = Some((first, first_permit));
         while let Some((call, permit)) = next.take() {
@@ -144,6 +151,7 @@ async fn write_requests(
             out = BytesMut::new();
         }
     }
+    let _all_responded = in_flight.capacity.acquire_many(CALLS_MAX as u32).await;
     Ok(())
 }
 

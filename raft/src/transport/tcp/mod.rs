@@ -5,7 +5,8 @@
 //! number and are matched to requests by order. Each of the first two is a lane, with its own queue and task.
 //! A server that calls another, as a follower does to forward a proposal, opens one more.
 //!
-//! Plain TCP does not authenticate the sender id in a request. `TlsLayer::with_server_ids` does.
+//! Plain TCP authenticates no peer. A cluster key authenticates it as a server, and `TlsLayer::with_server_ids` also checks the
+//! sender id in each request.
 //!
 //! This module has the options, the public handle and the state shared by all tasks. `lane` sends requests,
 //! `snapshot` sends snapshots, `calls` sends calls, `identify` probes non-members, and `server` handles inbound
@@ -53,6 +54,9 @@ pub struct TcpOptions {
     /// The address advertised to peers. It must match the Raft configuration, because Go peers compare
     /// addresses. Default: the bound address.
     pub advertise: Option<ServerAddress>,
+    /// Allows listening beyond loopback although peers need no key. Every process that reaches the port can then read and
+    /// change all data. It never weakens a key. Default `false`.
+    pub insecure: bool,
     /// Timeout for dialling, including any TLS handshake. Default 1 s, which is when the operating system
     /// would retransmit; a shorter timeout reconnects sooner after a partition heals.
     pub connect_timeout: Duration,
@@ -93,6 +97,7 @@ impl Default for TcpOptions {
     fn default() -> Self {
         Self {
             advertise: None,
+            insecure: false,
             connect_timeout: Duration::from_secs(1),
             control_timeout: Duration::from_secs(2),
             append_timeout: Duration::from_secs(10),
@@ -257,13 +262,38 @@ impl PeerConnections {
 }
 
 impl TcpTransport {
-    /// Binds a plain TCP transport. Must be called inside a tokio runtime, which will run all its tasks.
-    /// Cancel safe.
+    /// Binds a plain TCP transport, which is for loopback. Must be called inside a tokio runtime, which will run all its
+    /// tasks. Cancel safe.
+    ///
+    /// For any other address, use `bind_with_key` (feature `tls`), or set [`TcpOptions::insecure`].
     ///
     /// # Errors
     /// The address cannot be bound, or it is a wildcard and `options.advertise` is not set.
+    /// [`PermissionDenied`](io::ErrorKind::PermissionDenied) if it is not loopback and `options.insecure` is not set.
     pub async fn bind(address: impl ToSocketAddrs, options: TcpOptions) -> io::Result<Self> {
-        Self::over(TcpLayer::bind(address).await?, options)
+        let layer = TcpLayer::bind(address).await?;
+        let remedy = "give a new cluster a key, with TcpTransport::bind_with_key and the feature `tls`. To keep a \
+                      cluster open on a trusted network, set TcpOptions::insecure";
+        refuse_exposure(&layer, &options, remedy)?;
+        Self::over(layer, options)
+    }
+
+    /// Like [`TcpTransport::bind`], with mutual TLS from a cluster key. Only servers with that key can connect.
+    ///
+    /// # Errors
+    /// As [`TcpTransport::bind`]. Only a keyring that accepts plaintext needs `options.insecure`.
+    #[cfg(feature = "tls")]
+    pub async fn bind_with_key(
+        address: impl ToSocketAddrs,
+        keys: &super::tls::Keyring,
+        options: TcpOptions,
+    ) -> io::Result<Self> {
+        let layer = TcpLayer::bind(address).await?;
+        if keys.current().accepts_plaintext() {
+            let remedy = "set TcpOptions::insecure until the keyring refuses plaintext";
+            refuse_exposure(&layer, &options, remedy)?;
+        }
+        Self::over(keys.layer(layer), options)
     }
 
     /// Creates a transport over a custom stream layer. Must be called inside a tokio runtime, which will run
@@ -325,6 +355,18 @@ impl TcpTransport {
         // No code panics while holding the lock, and the map would stay consistent if it did.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Fails if a port without authentication can be reached from other machines, unless the user has accepted that.
+fn refuse_exposure(layer: &TcpLayer, options: &TcpOptions, remedy: &str) -> io::Result<()> {
+    let address = layer.bound_address();
+    if options.insecure || address.ip().to_canonical().is_loopback() {
+        return Ok(());
+    }
+    let text = format!(
+        "{address} is not loopback, and every process that reaches it could read and change all data; {remedy}"
+    );
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, text))
 }
 
 /// Reports a request that was never sent. If the inbox is full, spawns a task to wait; such tasks are bounded

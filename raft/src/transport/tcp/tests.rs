@@ -512,12 +512,13 @@ async fn full_inbox_loses_no_responses() {
 
 #[tokio::test]
 async fn wildcard_bind_requires_advertise_address() {
-    let refused = TcpTransport::bind("0.0.0.0:0", long_timeouts()).await;
+    let refused = TcpTransport::bind("0.0.0.0:0", TcpOptions { insecure: true, ..long_timeouts() }).await;
     assert_eq!(
         refused.expect_err("a wildcard address should be rejected").kind(),
         io::ErrorKind::InvalidInput
     );
     let advertise = Some("node.example:8300".into());
-    let bound = TcpTransport::bind("0.0.0.0:0", TcpOptions { advertise, ..long_timeouts() }).await;
+    let bound =
+        TcpTransport::bind("0.0.0.0:0", TcpOptions { advertise, insecure: true, ..long_timeouts() }).await;
     assert_eq!(bound.expect("bind").local_address().as_str(), "node.example:8300");
 }

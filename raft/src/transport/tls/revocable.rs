@@ -28,7 +28,7 @@ impl<S: Unpin> Revocable<S> {
             return Ok(Pin::new(&mut self.stream));
         }
         self.revocation = None;
-        Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's certificate is no longer trusted"))
+        Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer is no longer trusted"))
     }
 }
 
