@@ -7,7 +7,7 @@ use std::{env, io, process::ExitCode};
 
 use autopilot::{ManagedRaft, StablePromoter};
 use raft::storage::DataDirectory;
-use raft::transport::tls::{MutualTls, TlsLayer};
+use raft::transport::tls::{Keyring, MutualTls, TlsLayer};
 use raft::transport::{TcpLayer, TcpOptions, TcpTransport};
 use raft::{Bytes, Raft, SnapshotWriter, StateMachine, core::Entry};
 
@@ -53,14 +53,17 @@ async fn run() -> Result<()> {
     }
 }
 
-/// Uses mutual TLS if the variable `CERTIFICATES` names a directory.
+/// Uses mutual TLS if the variable `CLUSTER_KEY` names a file, or `CERTIFICATES` a directory.
 async fn transport(id: &str, address: &str) -> Result<TcpTransport> {
-    let tcp = TcpLayer::bind(address).await?;
     // Other servers dial the address as it was given, so a name may move to another IP address.
     let options = TcpOptions { advertise: Some(address.into()), ..TcpOptions::default() };
+    if let Some(file) = env::var_os("CLUSTER_KEY") {
+        return Ok(TcpTransport::bind_with_key(address, &Keyring::read(file)?, options).await?);
+    }
     let Some(directory) = env::var_os("CERTIFICATES") else {
-        return Ok(TcpTransport::over(tcp, options)?);
+        return Ok(TcpTransport::bind(address, options).await?);
     };
+    let tcp = TcpLayer::bind(address).await?;
     let file = |name: &str| std::path::Path::new(&directory).join(name);
     let tls =
         MutualTls::from_pem_files(file(&format!("{id}.pem")), file(&format!("{id}.key")), file("ca.pem"))?;

@@ -60,7 +60,10 @@ enum Command {
     Validate(about::ValidateArgs),
     /// Print the version
     Version,
-    /// Generate a gossip key, to be shared by all servers of a cluster
+    /// Create a cluster key, which secures all traffic between servers
+    #[command(subcommand)]
+    Key(security::KeyCommand),
+    /// Generate a gossip key, for servers with certificates from a CA
     Keygen,
     /// Create TLS certificates
     #[command(subcommand)]
@@ -107,6 +110,7 @@ pub fn command_line() -> ExitCode {
         Command::Info(common) => about::info(common),
         Command::Validate(args) => about::validate(args),
         Command::Version => Ok(about::version()),
+        Command::Key(command) => security::key(command),
         Command::Keygen => keygen::run(),
         Command::Tls(command) => security::tls(command),
         Command::Token(command) => security::token(command),

@@ -5,7 +5,7 @@
 //! supplies the state machine:
 //!
 //! ```no_run
-//! use autopilot_node::{Node, Replicated};
+//! use autopilot_node::{Node, Replicated, Setup};
 //!
 //! #[derive(Default, serde::Serialize, serde::Deserialize)]
 //! struct Counter(u64);
@@ -24,6 +24,7 @@
 //! let node = Node::builder("counter", Counter::default())
 //!     .data_dir("counter-data")
 //!     .bind("10.0.0.4")
+//!     .setup(Setup::from_file("security.toml")?) // cluster_key_file, and the clients' tokens
 //!     .join(["seed.internal"])
 //!     .bootstrap_expect(3)
 //!     .start()

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::marker::PhantomData;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -59,6 +60,10 @@ impl<C> Sqlite<C> {
         // SQLite writes all of them in place.
         for extension in ["db", "db-wal", "db-shm", "db-journal"] {
             StdFileSystem::unshare(&path.with_extension(extension))?;
+        }
+        // SQLite would let all users read a new file. Its other files get this one's mode.
+        if !path.exists() {
+            File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         }
         // The last process may have been killed after a failed sync.
         let _wal_index = wal::reset_index(&path)?;

@@ -33,8 +33,8 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     version = output([programs["etcd"], "--version"], 10).splitlines()[0].split()[-1]
     caption = (
         f"Three agents over HTTP/1.1 against three members of etcd {version} over gRPC: "
-        f"{method(rounds, seconds)}. GET uses each system's default: a leader lease in the agent, a quorum check in "
-        "etcd. A consistent GET checks a quorum in both. Stale reads go to a follower. Errors are ours / etcd's."
+        f"{method(rounds, seconds)}. GET uses each system's default, which is a quorum check in both, as for a "
+        "consistent GET. Stale reads go to a follower. Errors are ours / etcd's."
     )
     header = ["request", "clients", "requests/s", "etcd", "ratio", "p99", "etcd p99", "errors"]
     return section("The agent against etcd", caption, header, rows)

@@ -117,7 +117,7 @@ pub struct Agent {
     pub default_timing: bool,
     /// Additional command-line flags.
     pub flags: Vec<String>,
-    /// Environment variables that name files.
+    /// Environment variables, most of which name files.
     pub env: Vec<(&'static str, PathBuf)>,
     /// The example of `autopilot-node` that it runs in place of `autopilot agent`.
     pub example: Option<&'static str>,

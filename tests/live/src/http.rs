@@ -178,7 +178,7 @@ pub fn put(url: &str, body: &[u8]) -> Result<Response, String> {
 pub fn send_get(server: &str, path: &str) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(server)?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())?;
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes())?;
     Ok(stream)
 }
 

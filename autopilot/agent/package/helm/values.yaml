@@ -29,16 +29,26 @@ shutdownWaitSeconds: 120
 # that, and otherwise OnDelete, as it does in "helm template".
 updateStrategy: {}
 
-# Existing Secrets. An empty name disables the feature.
+# Existing Secrets. The chart needs "tokens", and either "clusterKey" or both "tls" and "gossip".
+clusterKey:
+  # cluster.key from "autopilot key new", and ca.pem from "autopilot key cert".
+  secretName: ""
+  # DNS names by which clients reach the servers, besides those of the Service.
+  names: []
+  # Only while securing a running release: "send", then "accept", then "refuse".
+  plain: refuse
+tokens:
+  # tokens.toml, with the entries that "autopilot token new" prints.
+  secretName: ""
 tls:
   # ca.pem, and POD.pem and POD-key.pem for every pod, from "autopilot tls init POD...".
   secretName: ""
 gossip:
   # "keys", with one key per line from "autopilot keygen".
   secretName: ""
-tokens:
-  # tokens.toml, with the entries that "autopilot token new" prints. Requires TLS.
-  secretName: ""
+
+# Allows a release without those Secrets, which gives every pod of the Kubernetes cluster full access.
+insecure: false
 
 log:
   level: info

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use autopilot_node::Setup;
 use clap::Args;
+use clap::builder::FalseyValueParser;
 use serde::Deserialize;
 
 use super::render::{json, sanitize};
@@ -51,11 +52,15 @@ pub(crate) struct ValidateArgs {
     /// Print only errors and warnings
     #[arg(long)]
     quiet: bool,
+    /// Check the file as for agent --insecure
+    #[arg(long, env = "AUTOPILOT_AGENT_INSECURE", value_parser = FalseyValueParser::new(), hide_env_values = true)]
+    insecure: bool,
 }
 
 /// Performs every check that startup does before it opens a port or a directory.
 pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, CommandError> {
     let setup = Setup::from_file(&args.file)?;
+    let setup = if args.insecure { setup.insecure() } else { setup };
     let mut notes: Vec<_> = setup.warnings().iter().map(|warning| format!("Warning: {warning}")).collect();
     if !setup.check_security()? && !args.quiet {
         notes.push(
@@ -93,7 +98,7 @@ mod tests {
         let data = dir.path().join("data");
         let check = |text: String| {
             std::fs::write(&file, text).expect("write succeeds");
-            validate(&ValidateArgs { file: file.clone(), quiet: false })
+            validate(&ValidateArgs { file: file.clone(), quiet: false, insecure: false })
         };
         let valid = check(format!("data_dir = {data:?}\nbootstrap_expect = 3"));
         assert_eq!(valid.expect("valid input"), Outcome::line("Configuration is valid!"));
@@ -116,7 +121,7 @@ mod tests {
         write(&path("old-key.pem"), &key.serialize_pem()).expect("write succeeds");
         let check = |text: String| {
             std::fs::write(path("agent.toml"), text).expect("write succeeds");
-            let result = validate(&ValidateArgs { file: path("agent.toml"), quiet: false });
+            let result = validate(&ValidateArgs { file: path("agent.toml"), quiet: false, insecure: false });
             result.map(|outcome| outcome.stderr).map_err(|error| error.to_string())
         };
         for (section, prefix) in [("tls", ""), ("raft", "tls_")] {

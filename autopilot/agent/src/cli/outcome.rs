@@ -108,6 +108,9 @@ pub(crate) enum CommandError {
         address: String,
         problem: AddressError,
     },
+    /// A file of cluster keys is unusable. Nothing was changed.
+    #[error(transparent)]
+    Key(#[from] raft::transport::tls::KeyError),
     /// The OS random number generator failed. Nothing was created.
     #[error("the system's random number generator is unavailable; retry shortly")]
     NoRandom,

@@ -1,14 +1,32 @@
-//! `tls` and `token`: create certificates and ACL tokens. Both write owner-only files and never overwrite one.
+//! `key`, `tls` and `token`: create a cluster key, certificates and ACL tokens. All write owner-only files and never overwrite one.
 
 use std::path::{Path, PathBuf};
 
 use autopilot_node::security::ca::{self, Subject, write};
 use autopilot_node::security::{ANONYMOUS, Secret};
 use clap::{Args, Subcommand};
+use raft::transport::tls::ClusterKey;
 use rand::RngExt;
 
 use super::outcome::{CommandError, Outcome};
 use super::render::sanitize;
+
+/// `key`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyCommand {
+    /// Create the key that all servers of a cluster share
+    New {
+        /// The file to write
+        #[arg(value_name = "FILE", default_value = "cluster.key")]
+        file: PathBuf,
+    },
+    /// Print the public certificate of each key in a file; clients verify the servers with it
+    Cert {
+        /// The file to read
+        #[arg(value_name = "FILE", default_value = "cluster.key")]
+        file: PathBuf,
+    },
+}
 
 /// `tls`.
 #[derive(Debug, Subcommand)]
@@ -78,6 +96,24 @@ fn name(text: &str) -> Result<String, String> {
 
 fn display_paths(paths: &[&Path]) -> String {
     paths.iter().map(|path| sanitize(&path.display().to_string())).collect::<Vec<_>>().join(" ")
+}
+
+pub(crate) fn key(command: &KeyCommand) -> Result<Outcome, CommandError> {
+    match command {
+        KeyCommand::New { file } => {
+            let key = ClusterKey::generate().map_err(|_| CommandError::NoRandom)?;
+            write(file, &format!("{}\n", key.reveal()))?;
+            Ok(Outcome::text(format!(
+                "Created the cluster key {} in {}\nCopy it to every server, and name it in cluster_key_file. Clients never get \
+                 it: they need the certificate from \"autopilot key cert\", and a token.\n",
+                key.id(),
+                display_paths(&[file])
+            )))
+        }
+        KeyCommand::Cert { file } => Ok(Outcome::text(
+            ClusterKey::read_all(file)?.iter().map(ClusterKey::certificate).collect::<String>(),
+        )),
+    }
 }
 
 pub(crate) fn tls(command: &TlsCommand) -> Result<Outcome, CommandError> {

@@ -25,7 +25,8 @@ async fn reserved_for_requests(agent: &Agent) -> usize {
 /// Sends all but the last byte of as many values as one address has room for.
 async fn stall_uploads(agent: &Agent) -> Vec<TcpStream> {
     const UPLOADS: usize = 43;
-    let head = format!("PUT /v1/kv/slow HTTP/1.1\r\nHost: a\r\nContent-Length: {VALUE_BYTES_MAX}\r\n\r\n");
+    let head =
+        format!("PUT /v1/kv/slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: {VALUE_BYTES_MAX}\r\n\r\n");
     let start = head + &"v".repeat(VALUE_BYTES_MAX - 1);
     let mut stalled = Vec::new();
     for _ in 0..UPLOADS {
@@ -89,8 +90,10 @@ async fn upload_that_is_no_archive_is_refused_before_its_end() {
         let mut stream = TcpStream::connect(agent.addresses().http).await.expect("the server listens");
         let (mut from, mut to) = stream.split();
         let upload = async {
-            let head =
-                format!("PUT /v1/snapshot HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", MIB << 20);
+            let head = format!(
+                "PUT /v1/snapshot HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+                MIB << 20
+            );
             to.write_all(head.as_bytes()).await.expect("the connection is open");
             let piece = vec![b'x'; 1 << 20];
             for _ in 1..MIB {

@@ -126,7 +126,7 @@ pub struct AgentConfig {
     pub update_interval: Duration,
     /// How often autopilot reconciles membership.
     pub reconcile_interval: Duration,
-    /// Raft tuning. Defaults to the library's values, with lease reads enabled.
+    /// Raft tuning. Defaults to the library's values.
     pub raft: raft::Config,
     /// TLS for Raft.
     pub raft_tls: RaftTls,
@@ -154,7 +154,7 @@ impl Default for AgentConfig {
             autopilot: AutopilotSettings::default(),
             update_interval: Duration::from_secs(2),
             reconcile_interval: Duration::from_secs(10),
-            raft: raft::Config { lease_reads: true, ..raft::Config::default() },
+            raft: raft::Config::default(),
             raft_tls: RaftTls::default(),
         }
     }
@@ -464,7 +464,7 @@ mod tests {
             server_stabilization_time = "1m30s"
             [raft]
             election_timeout = "1s"
-            lease_reads = false
+            lease_reads = true
             tls_cert = "file.pem"
             tls_key = "key.pem"
             tls_name = "raft.example"
@@ -493,7 +493,7 @@ mod tests {
         assert_eq!(config.autopilot.server_stabilization_time, Duration::from_secs(90));
         assert_eq!(config.autopilot.max_trailing_logs, 250, "the default");
         assert_eq!(config.raft.election_timeout, Duration::from_secs(1));
-        assert!(!config.raft.lease_reads && AgentConfig::default().raft.lease_reads);
+        assert!(config.raft.lease_reads && !AgentConfig::default().raft.lease_reads);
         assert_eq!(config.http_addr.port(), 0);
         assert_eq!(config.raft_addr.port(), 8300, "the default");
         let tls = RaftTls {

@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 use super::backup::BackupSection;
 use super::gossip::GossipSection;
 use super::modes::ModesSection;
-use super::security::{SecuritySections, TlsArgs};
+use super::security::{ExposureArgs, KeyArgs, SecuritySections, TlsArgs};
 
 /// The arguments of `autopilot agent` that [`AgentArgs`](super::AgentArgs) does not have.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +18,10 @@ use super::security::{SecuritySections, TlsArgs};
 pub(crate) struct ExtraArgs {
     #[cfg_attr(feature = "cli", command(flatten))]
     pub(super) keys: TopLevelKeys,
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub(super) cluster_key: KeyArgs,
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub(super) exposure: ExposureArgs,
     /// `[gossip]`
     #[cfg_attr(feature = "cli", command(flatten))]
     pub(super) gossip: GossipSection,
@@ -135,7 +139,12 @@ impl ExtraFile {
 
     pub(super) fn overridden_by_flags(self, args: &ExtraArgs) -> Self {
         let (gossip, keys) = (args.gossip.clone(), args.keys.clone());
-        self.overridden_by(Self { gossip, security: args.security.clone().into(), keys, ..Self::default() })
+        let security = SecuritySections::from_flags(
+            args.cluster_key.clone(),
+            args.exposure.clone(),
+            args.security.clone(),
+        );
+        self.overridden_by(Self { gossip, security, keys, ..Self::default() })
     }
 }
 

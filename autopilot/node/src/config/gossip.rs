@@ -12,6 +12,7 @@ use toml::de::DeTable;
 
 use super::error::ConfigError;
 use crate::network::gossip::{Key, KeyError, Keyring, PlaintextMode};
+use crate::network::security::certificates::reject_world_accessible;
 
 /// The `[gossip]` section and its flags. There is no flag for keys, because any local user can read a command line.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -49,6 +50,10 @@ impl GossipSection {
             .map(|table| table.gossip)
     }
 
+    pub(super) const fn has_inline_keys(&self) -> bool {
+        self.keys.is_some()
+    }
+
     /// Applies the flags.
     pub(super) fn with(mut self, args: &Self) -> Self {
         if args.keys.is_some() || args.keys_file.is_some() {
@@ -61,6 +66,9 @@ impl GossipSection {
     /// Loads and validates the keys.
     pub(super) fn keyring(self) -> Result<Keyring, ConfigError> {
         let invalid = |key, message| Err(ConfigError::Value { key, message });
+        if let Some(file) = &self.keys_file {
+            reject_world_accessible("gossip.keys_file", file)?;
+        }
         let keys = match (self.keys, self.keys_file) {
             (None, None) if self.plain.is_some() => {
                 return invalid(
@@ -151,7 +159,7 @@ mod tests {
 
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("keys");
-        std::fs::write(&file, format!("{OTHER}\r\n\n{KEY}\n")).expect("written");
+        crate::network::security::ca::write(&file, &format!("{OTHER}\r\n\n{KEY}\n")).expect("written");
         let args =
             GossipSection { keys_file: Some(file.clone()), plain: Some(PlaintextMode::Accept), keys: None };
         assert_eq!(load(&two_keys, &args), keyring(&[OTHER, KEY], PlaintextMode::Accept));

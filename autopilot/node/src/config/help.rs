@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("TLS for Raft only", &["raft-tls-"]),
     ("Raft", &["raft-"]),
     ("Backups and repair", &["backup-", "repair-at-start", "check-interval"]),
-    ("Security", &["tls-", "gossip-"]),
+    ("Security", &["cluster-key-", "insecure", "http-names", "tls-", "gossip-"]),
 ];
 
 /// Gives a flag its heading, unless an embedding program has chosen one.

@@ -11,6 +11,7 @@ mod agent;
 mod api;
 mod backup;
 mod error;
+mod exposure;
 mod extra;
 mod gossip;
 #[cfg(feature = "cli")]

@@ -1,18 +1,22 @@
-//! `[tls]`, `[[token]]` and `[limits]`: authentication, authorization and rate limits.
+//! The cluster key, `[tls]`, `[[token]]` and `[limits]`: authentication, authorization and rate limits.
 
 use std::path::{Path, PathBuf};
 
 use autopilot::input::{self, Kind};
 use autopilot::redact;
+use raft::transport::tls::ClusterKey;
 use raft::transport::tls::rustls::pki_types::ServerName;
 use serde::Deserialize;
 use toml::Spanned;
 use toml::de::DeTable;
 
 use super::error::ConfigError;
+use crate::network::gossip::PlaintextMode;
+use crate::network::security::Security;
 use crate::network::security::certificates::{
     SERVER_NAME, Section, SettingError, TlsConfig, reject_world_accessible,
 };
+use crate::network::security::cluster_key::KeyConfig;
 use crate::network::security::limits::LimitsConfig;
 use crate::network::security::tokens::{ANONYMOUS, Hash, Permissions, Secret, Token, Tokens};
 
@@ -22,7 +26,12 @@ const NAME_BYTES_MAX: usize = 64;
 /// The validated security settings. The default allows all access.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SecurityConfig {
+    pub(crate) cluster_key: Option<KeyConfig>,
     pub(crate) tls: Option<TlsConfig>,
+    /// Lifts the refusals of an open server.
+    pub(crate) insecure: bool,
+    /// Further names by which clients reach this server.
+    pub(crate) http_names: Vec<String>,
     pub(crate) tokens: Tokens,
     pub(crate) limits: LimitsConfig,
 }
@@ -30,12 +39,63 @@ pub(crate) struct SecurityConfig {
 impl SecurityConfig {
     /// Checks that a server that requires tokens can authenticate itself to its peers.
     pub(crate) fn check_server_identity(&self, has_peers: bool) -> Result<(), ConfigError> {
-        if has_peers && self.tokens.is_enabled() && self.tls.is_none() && self.tokens.server_token.is_none() {
-            let message = "servers with tokens must authenticate each other, or they cannot bootstrap or leave; configure [tls], or add a server token with: autopilot token new servers --servers";
+        let dials_with_key = self.cluster_key.as_ref().is_some_and(|key| key.plain != PlaintextMode::Send);
+        let has_identity = dials_with_key || self.tls.is_some() || self.tokens.server_token.is_some();
+        if has_peers && self.tokens.is_enabled() && !has_identity {
+            let message = match self.cluster_key {
+                Some(_) => {
+                    "servers with tokens must authenticate each other, which they do not while cluster_key_plain is \"send\"; add the tokens in a later step"
+                }
+                None => {
+                    "servers with tokens must authenticate each other, or they cannot bootstrap or leave; configure cluster_key_file or [tls], or add a server token with: autopilot token new servers --servers"
+                }
+            };
             return invalid("token", message.to_owned());
         }
         Ok(())
     }
+
+    /// Returns the active settings, without a cluster key or certificates yet.
+    pub(crate) fn without_tls(&self) -> Security {
+        let mut security = Security::new(self.tokens.clone(), self.limits);
+        security.hosts = (!self.insecure).then(|| self.http_names.clone());
+        security
+    }
+}
+
+/// The keys and flags that say who may reach a port without TLS or a token.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+pub(crate) struct ExposureArgs {
+    /// Listen beyond loopback without TLS and tokens, which gives full access to every process that reaches the ports
+    /// [default: false]
+    #[cfg_attr(
+        feature = "cli",
+        arg(
+            long,
+            num_args = 0..=1,
+            default_missing_value = "true",
+            value_name = "BOOL",
+            value_parser = clap::builder::BoolishValueParser::new(),
+            hide_possible_values = true
+        )
+    )]
+    pub(super) insecure: Option<bool>,
+    /// Comma-separated DNS names or addresses by which clients reach this server, such as a load balancer's
+    #[cfg_attr(feature = "cli", arg(long, value_name = "NAME", value_delimiter = ','))]
+    pub(super) http_names: Option<Vec<String>>,
+}
+
+/// The flags for the cluster key. They name a file, because any local user can read a command line.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+pub(crate) struct KeyArgs {
+    /// File with the key that all servers share, from "autopilot key new"; enables TLS and gossip encryption
+    #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
+    cluster_key_file: Option<PathBuf>,
+    /// How a server with a cluster key treats plaintext. Change only while securing a running cluster [default: refuse]
+    #[cfg_attr(feature = "cli", arg(long, value_enum))]
+    cluster_key_plain: Option<PlaintextMode>,
 }
 
 /// The flags for `[tls]`. Tokens have no flags, which any local user could read.
@@ -67,6 +127,11 @@ pub(crate) struct TlsArgs {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct SecuritySections {
+    pub(super) cluster_key_file: Option<PathBuf>,
+    cluster_key_plain: Option<PlaintextMode>,
+    pub(super) insecure: Option<bool>,
+    #[serde(deserialize_with = "names")]
+    http_names: Option<Vec<String>>,
     tls: TlsSection,
     token: Vec<TokenEntry>,
     limits: LimitsSection,
@@ -118,7 +183,8 @@ fn invalid<T>(key: &'static str, message: String) -> Result<T, ConfigError> {
 }
 
 impl SecuritySections {
-    pub(super) const KEYS: [&str; 3] = ["tls", "token", "limits"];
+    pub(super) const KEYS: [&str; 7] =
+        ["cluster_key_file", "cluster_key_plain", "insecure", "http_names", "tls", "token", "limits"];
 
     /// Removes and parses these sections from a file.
     pub(super) fn extract_from(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
@@ -145,7 +211,15 @@ impl SecuritySections {
             requests_per_second: higher.limits.requests_per_second.or(self.limits.requests_per_second),
             connections: higher.limits.connections.or(self.limits.connections),
         };
-        Self { tls, token: self.token, limits }
+        Self {
+            cluster_key_file: higher.cluster_key_file.or(self.cluster_key_file),
+            cluster_key_plain: higher.cluster_key_plain.or(self.cluster_key_plain),
+            insecure: higher.insecure.or(self.insecure),
+            http_names: higher.http_names.or(self.http_names),
+            tls,
+            token: self.token,
+            limits,
+        }
     }
 
     pub(super) fn validate(self) -> Result<SecurityConfig, ConfigError> {
@@ -154,21 +228,62 @@ impl SecuritySections {
             requests_per_second: self.limits.requests_per_second.unwrap_or(default.requests_per_second),
             connections: self.limits.connections.unwrap_or(default.connections),
         };
-        Ok(SecurityConfig { tls: self.tls.validate()?, tokens: tokens(self.token)?, limits })
+        let http_names = self.http_names.unwrap_or_default();
+        let http_names: Vec<String> =
+            http_names.iter().map(|name| name.trim().to_ascii_lowercase()).collect();
+        if let Some(name) = http_names.iter().find(|name| ServerName::try_from(name.as_str()).is_err()) {
+            let message =
+                format!("{name:?} is neither a DNS name nor an IP address; write it without scheme and port");
+            return Err(ConfigError::quoting("http_names", &message));
+        }
+        Ok(SecurityConfig {
+            cluster_key: cluster_key(self.cluster_key_file, self.cluster_key_plain)?,
+            tls: self.tls.validate()?,
+            insecure: self.insecure.unwrap_or(false),
+            http_names,
+            tokens: tokens(self.token)?,
+            limits,
+        })
+    }
+
+    pub(super) fn from_flags(key: KeyArgs, exposure: ExposureArgs, tls: TlsArgs) -> Self {
+        let KeyArgs { cluster_key_file, cluster_key_plain } = key;
+        let ExposureArgs { insecure, http_names } = exposure;
+        let tls = TlsSection {
+            cert: tls.tls_cert,
+            key: tls.tls_key,
+            ca: tls.tls_ca,
+            name: tls.tls_name,
+            optional: tls.tls_optional,
+            verify_clients: tls.tls_verify_clients,
+        };
+        Self { cluster_key_file, cluster_key_plain, insecure, http_names, tls, ..Self::default() }
     }
 }
 
-impl From<TlsArgs> for SecuritySections {
-    fn from(args: TlsArgs) -> Self {
-        let TlsArgs {
-            tls_cert: cert,
-            tls_key: key,
-            tls_ca: ca,
-            tls_name: name,
-            tls_optional: optional,
-            tls_verify_clients: verify_clients,
-        } = args;
-        Self { tls: TlsSection { cert, key, ca, name, optional, verify_clients }, ..Self::default() }
+/// Parses a list of names, or a string with commas between them.
+fn names<'de, D: serde::Deserializer<'de>>(texts: D) -> Result<Option<Vec<String>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a list of names such as [\"autopilot.example.com\"]")]
+    enum Texts {
+        One(String),
+        Many(Vec<String>),
+    }
+    Ok(Some(match Texts::deserialize(texts)? {
+        Texts::One(text) => text.split(',').map(str::to_owned).collect(),
+        Texts::Many(texts) => texts,
+    }))
+}
+
+fn cluster_key(
+    file: Option<PathBuf>,
+    plain: Option<PlaintextMode>,
+) -> Result<Option<KeyConfig>, ConfigError> {
+    match (file.map(ClusterKey::read_all), plain) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => invalid("cluster_key_plain", "requires cluster_key_file".to_owned()),
+        (Some(Ok(keys)), plain) => Ok(Some(KeyConfig { keys, plain: plain.unwrap_or_default() })),
+        (Some(Err(error)), _) => invalid("cluster_key_file", error.to_string()),
     }
 }
 

@@ -13,7 +13,7 @@ use super::modes::ModesConfig;
 use super::name::check_name;
 use super::security::SecurityConfig;
 use crate::compat::config as compat;
-use crate::network::gossip::Keyring;
+use crate::network::gossip::{KeyError, Keyring};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1500);
@@ -62,11 +62,18 @@ impl ServerConfig {
                 message: "must be from 16 to 2048".to_owned(),
             });
         }
+        let mut gossip = file.gossip.keyring()?;
+        let security = file.security.validate()?;
+        if let Some(cluster_key) = &security.cluster_key {
+            let invalid =
+                |error: KeyError| ConfigError::Value { key: "gossip.keys", message: error.to_string() };
+            gossip = cluster_key.gossip(&gossip).map_err(invalid)?;
+        }
         Ok(Self {
             base,
             policy: file.policy.policy,
-            gossip: file.gossip.keyring()?,
-            security: file.security.validate()?,
+            gossip,
+            security,
             log_json: file.keys.log_json.unwrap_or(false),
             cluster_name: file.keys.cluster_name,
             shutdown_wait: file.keys.shutdown_wait.map(|Span(wait)| wait),

@@ -19,6 +19,7 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::extra::ExtraFile;
 use crate::network::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
+use crate::network::security::certificates::reject_world_accessible;
 
 /// The log verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -213,7 +214,7 @@ pub struct RaftSection {
         arg(long = "raft-election-timeout", value_name = "DURATION", id = "raft_election_timeout")
     )]
     pub election_timeout: Option<Span>,
-    /// Serve default reads from the leader lease; requires bounded clock drift [default: true]
+    /// Serve default reads from the leader lease; they can be stale if a machine is paused [default: false]
     #[cfg_attr(
         feature = "cli",
         arg(long = "raft-lease-reads", value_name = "BOOL", id = "raft_lease_reads")
@@ -253,7 +254,11 @@ pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigErro
         ErrorKind::FileTooLarge => ConfigError::TooLarge { path: path.to_owned() },
         _ => ConfigError::Unreadable { path: redact::file(path, "file"), cause },
     })?;
-    parse_file(path, &text)
+    let (settings, extra) = parse_file(path, &text)?;
+    if extra.gossip.has_inline_keys() {
+        reject_world_accessible("gossip.keys", path)?;
+    }
+    Ok((settings, extra))
 }
 
 /// Parses settings from a value by serializing it to TOML first.

@@ -7,9 +7,10 @@ use serde::Serialize;
 
 use super::agent::AgentConfig;
 use super::error::ConfigError;
+use super::extra::ExtraFile;
 use super::layers::{self, Layer, SetupArgs};
 use super::server::ServerConfig;
-use super::settings::{self, AgentArgs};
+use super::settings::{self, AgentArgs, Settings};
 use crate::network::gossip::Keyring;
 use crate::network::security::certificates;
 
@@ -60,6 +61,16 @@ impl Setup {
         Self::load(vec![Layer::Arguments(SetupArgs { agent, ..SetupArgs::default() }.into())])
     }
 
+    /// Lets the server listen beyond loopback without authentication, like the setting `insecure`.
+    #[must_use]
+    pub fn insecure(mut self) -> Self {
+        let mut file = ExtraFile::default();
+        file.security.insecure = Some(true);
+        self.sources.push(Layer::Values((Settings::default(), file).into()));
+        Arc::make_mut(&mut self.loaded).security.insecure = true;
+        self
+    }
+
     /// Reads the files of these sources, merges them and validates the result.
     pub(crate) fn load(sources: Vec<Layer>) -> Result<Self, ConfigError> {
         let mut loaded = layers::merge(&sources)?;
@@ -96,7 +107,7 @@ impl Setup {
         self.resolve().warnings()
     }
 
-    /// Runs the startup checks on tokens and certificates. Returns `false` if the certificate could not be checked
+    /// Runs the startup checks on open ports, tokens and certificates. Returns `false` if the certificate could not be checked
     /// against the server's id because the id is not known yet.
     ///
     /// # Errors
@@ -104,6 +115,7 @@ impl Setup {
     pub fn check_security(&self) -> Result<bool, ConfigError> {
         let config = &self.config;
         let security = &self.loaded.security;
+        self.resolve().check_exposure()?;
         security.check_server_identity(config.expects_peers())?;
         let id = match &config.node_id {
             Some(id) => Ok(Some(id.as_str().into())),
@@ -124,12 +136,15 @@ impl AgentConfig {
     ///
     /// # Errors
     /// The file is unreadable, a key is unknown, or a value has the wrong type or is out of bounds. Also fails if the
-    /// file sets a policy, gossip keys, `[backup]`, `cluster_name`, `[tls]` or tokens, which require
+    /// file sets a policy, a cluster key, `insecure`, gossip keys, `[backup]`, `cluster_name`, `[tls]` or tokens, which require
     /// [`Setup`].
     pub fn load(args: &AgentArgs) -> Result<Self, ConfigError> {
         let args = SetupArgs { agent: args.clone(), ..SetupArgs::default() };
         let Setup { config, loaded, .. } = Setup::load(vec![Layer::Arguments(args.into())])?;
         let unsupported = [
+            ("cluster_key_file", loaded.security.cluster_key.is_some()),
+            ("insecure", loaded.security.insecure),
+            ("http_names", !loaded.security.http_names.is_empty()),
             ("autopilot.policy", !loaded.policy.is_default()),
             ("gossip", loaded.gossip != Keyring::default()),
             ("fast_repair", loaded.fast_repair.is_some()),
@@ -187,7 +202,7 @@ mod tests {
         "#;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("agent.toml");
-        std::fs::write(&path, file).expect("written");
+        crate::network::security::ca::write(&path, file).expect("written");
         let path = path.to_str().expect("a UTF-8 path");
         let loaded = Setup::from_args(["--config", path, "--tls-name", "raft.example"]).expect("valid");
         let from_value = Setup::from_settings(&json!({

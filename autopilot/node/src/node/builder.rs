@@ -1,6 +1,7 @@
 //! Configures and starts a node.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -281,7 +282,25 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self.configure(|config| config.data_dir = path.into())
     }
 
-    /// Sets the IP address on which the Raft, HTTP and gossip ports listen.
+    /// Secures all traffic between servers with the cluster key in this file, and serves HTTPS. Clients need a token, from
+    /// [`Builder::setup`]. A reload reads the file again.
+    pub fn cluster_key_file(mut self, path: impl AsRef<Path>) -> Self {
+        match Setup::from_settings(&BTreeMap::from([("cluster_key_file", path.as_ref())])) {
+            Ok(setup) => return self.setup(setup),
+            Err(error) => drop(self.invalid.get_or_insert(error)),
+        }
+        self
+    }
+
+    /// Lets the server listen beyond loopback without authentication. Every process that reaches its ports can then read and
+    /// change all data. It never weakens a key, certificates or tokens.
+    pub fn insecure(mut self) -> Self {
+        self.spec.setup = self.spec.setup.insecure();
+        self
+    }
+
+    /// Sets the IP address on which the Raft, HTTP and gossip ports listen. Beyond loopback, the start fails unless servers
+    /// and clients are authenticated: see [`Builder::cluster_key_file`] and [`Builder::insecure`].
     pub fn bind(mut self, ip: impl fmt::Display) -> Self {
         let text = ip.to_string();
         let Ok(ip) = text.parse() else {

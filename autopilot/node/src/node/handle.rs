@@ -322,7 +322,7 @@ impl<S> Node<S> {
         self.server.reloader.apply(&setup.config, Some(setup.resolve())).await
     }
 
-    /// Like [`Node::reload`], but leaves tokens, limits, gossip keys and certificates as they are.
+    /// Like [`Node::reload`], but leaves tokens, limits, keys and certificates as they are.
     ///
     /// # Errors
     /// A setting is invalid. Nothing was changed.

@@ -1,24 +1,26 @@
 //! Opens the data directory.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft::ServerId;
 use raft::storage::DataDirectory;
-use raft::transport::tls::MutualTls;
+use raft::transport::tls::rustls::pki_types::ServerName;
+use raft::transport::tls::{KeyError, Keyring, MutualTls};
 
 use super::error::StartError;
 use crate::config::application::Application;
-use crate::config::{AgentConfig, SecurityConfig};
+use crate::config::{ConfigError, ServerConfig};
+use crate::maintenance::recovery::detach;
 use crate::network::discovery::Discovery;
 use crate::network::security::Security;
-use crate::network::security::certificates::Certificates;
+use crate::network::security::certificates::{Certificates, LOCALHOST, SERVER_NAME};
 use crate::system::disk::volume;
 
 /// Opens the data directory and binds it to the application and the server id, once the certificate matches that id.
 pub(super) fn open(
-    config: &AgentConfig,
+    settings @ ServerConfig { base: config, security, .. }: &ServerConfig,
     application: &Application,
-    security: SecurityConfig,
     discovery: &Discovery,
 ) -> Result<(DataDirectory, ServerId, Arc<Security>), StartError> {
     let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
@@ -32,6 +34,9 @@ pub(super) fn open(
             owner,
             own: application.name.clone(),
         });
+    }
+    if !detach::is_requested(&config.data_dir) {
+        settings.check_previous_run()?;
     }
     let id = match (&config.node_id, directory.server_id()) {
         (Some(configured), _) => ServerId::from(configured.as_str()),
@@ -52,16 +57,32 @@ pub(super) fn open(
     {
         MutualTls::from_pem_files(cert, key, ca).map_err(StartError::Tls)?;
     }
-    let raft_certificates =
+    let mut active = security.without_tls();
+    active.raft_certificates =
         config.raft_tls_config()?.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
-    let certificates = security.tls.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
+    active.certificates = security.tls.clone().map(|tls| Certificates::load(tls, id.clone())).transpose()?;
+    active.keyring = Keyring::without_keys(names_for_clients(settings));
+    if let Some(key) = &security.cluster_key {
+        let unusable =
+            |error: KeyError| ConfigError::Value { key: "cluster_key_file", message: error.to_string() };
+        active.keyring.replace(&key.keys, key.plaintext()).map_err(unusable)?;
+    }
     if owner.is_none() {
         application.claim(&config.data_dir).map_err(unusable)?;
     }
     directory.bind_id(&id).map_err(failed)?;
-    Ok((
-        directory,
-        id,
-        Arc::new(Security::new(certificates, raft_certificates, security.tokens, security.limits)),
-    ))
+    Ok((directory, id, Arc::new(active)))
+}
+
+/// Returns the names and addresses for which clients can verify a certificate from the cluster key.
+fn names_for_clients(ServerConfig { base: config, security, .. }: &ServerConfig) -> Vec<String> {
+    let mut names = BTreeSet::from([SERVER_NAME, LOCALHOST, "127.0.0.1", "::1"].map(str::to_owned));
+    let addresses = [config.http_addr.ip()].into_iter().chain(config.advertise);
+    names.extend(addresses.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+    names.extend(security.http_names.iter().cloned());
+    // By default it is the host's name, but it may be any text.
+    if ServerName::try_from(config.node_name.as_str()).is_ok() {
+        names.insert(config.node_name.to_ascii_lowercase());
+    }
+    names.into_iter().collect()
 }

@@ -1,4 +1,4 @@
-//! The Raft transport: plain TCP, or TLS with this server's certificates.
+//! The Raft transport: TLS with this server's certificates or its cluster key, or plain TCP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ pub(super) async fn bind_raft(config: AgentConfig, security: Arc<Security>) -> i
         let layer = with_tls(layer, certificates).with_name(name).with_server_ids();
         TcpTransport::over(if optional { layer.allow_plaintext() } else { layer }, options)
     } else {
-        TcpTransport::over(layer, options)
+        TcpTransport::over(security.keyring.layer(layer), options)
     }
 }
 

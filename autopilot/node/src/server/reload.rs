@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use raft::transport::tls::Keyring;
 use raft::{ReloadError, ReloadableConfig};
 
 use crate::config::{AgentConfig, Layer, RaftTls, ServerConfig, Setup};
 use crate::maintenance::backup::schedule::Schedule;
 use crate::network::security::certificates::{Certificates, LoadedCertificates, TlsConfig};
 use crate::network::security::chain::date;
-use crate::network::security::posture::Posture;
+use crate::network::security::cluster_key::KeyConfig;
 use crate::server::log::Logger;
 use crate::server::monitor::SecurityMonitor;
 use crate::system::tasks::spawn_blocking;
@@ -58,6 +59,7 @@ impl Reloader {
             ("cluster_name", new.cluster_name != self.started.cluster_name),
             ("memory_budget_mib", new.memory_budget() != self.started.memory_budget()),
             ("log_json", new.log_json != self.started.log_json),
+            ("http_names", new.security.http_names != self.started.security.http_names),
             ("modes", new.modes != self.started.modes),
             ("fast_repair", new.fast_repair() != self.started.fast_repair()),
             ("check_interval", new.check_interval() != self.started.check_interval()),
@@ -100,8 +102,11 @@ impl Reloader {
         }
         let mut changed = changes(&before, &requested);
         if !changed.is_empty() {
-            // The last step that can fail.
+            // The last step that a setting can make fail.
             monitor.raft.reload_config(requested).await?;
+        }
+        if let Some(key) = settings.as_ref().and_then(|settings| settings.security.cluster_key.as_ref()) {
+            changed.extend(replace_keys(&monitor.security.keyring, key)?);
         }
         for (running, loaded) in certificates {
             changed.push(format!("the certificate expires on {}", date(loaded.expires)));
@@ -122,7 +127,7 @@ impl Reloader {
                 replaced.into_iter().filter(|(differs, _)| *differs).map(|(_, text)| text.to_owned()),
             );
             let (posture, data_dir) = (monitor.posture(), self.started.base.data_dir.clone());
-            drop(spawn_blocking(move || posture.record(&data_dir)));
+            let _ = spawn_blocking(move || posture.record(&data_dir)).await;
         }
         if self.logger.as_ref().is_some_and(|logger| logger.set_level(config.log_level)) {
             changed.push(format!("log_level is {:?}", config.log_level).to_lowercase());
@@ -144,17 +149,41 @@ impl Reloader {
     }
 }
 
+/// Activates the cluster keys, and describes them if they have changed.
+fn replace_keys(keyring: &Keyring, key: &KeyConfig) -> Result<Option<String>, ReloadError> {
+    let before = keyring.current();
+    keyring.replace(&key.keys, key.plaintext()).map_err(refused)?;
+    let keys = keyring.current();
+    if (keys.ids(), keys.plaintext()) == (before.ids(), before.plaintext()) {
+        return Ok(None);
+    }
+    let plain = format!("{:?}", key.plain).to_lowercase();
+    Ok(Some(format!("the cluster keys are {} with cluster_key_plain = {plain}", keys.ids().join(" and "))))
+}
+
 /// Refuses weaker security, and loads the certificates that have changed. Blocks.
 fn check_security(
     monitor: &SecurityMonitor,
-    ServerConfig { base: config, security, gossip, .. }: &ServerConfig,
+    settings @ ServerConfig { base: config, security, .. }: &ServerConfig,
 ) -> Result<Vec<(Arc<Certificates>, LoadedCertificates)>, ReloadError> {
     let raft_tls = config.raft_tls_config().map_err(refused)?;
-    let requested = Posture::new(security.tls.as_ref(), raft_tls.is_some(), &security.tokens, gossip);
-    if let Some(weaker) = requested.weaker_than(&monitor.posture()) {
+    if let Some(weaker) = settings.posture().weaker_than(&monitor.posture()) {
         return Err(refused(format!(
-            "a reload never weakens security, and in the new settings {weaker}; restart the server if that is intended. To revoke the last token, replace it with a new one"
+            "a reload never weakens security, and in the new settings {weaker}; if that is intended, restart the server with insecure. To revoke the last token, replace it with a new one"
         )));
+    }
+    // These settings must also be good for the next start.
+    settings.check_exposure().map_err(refused)?;
+    let has_key = monitor.security.keyring.current().plaintext().is_some();
+    match security.cluster_key {
+        Some(_) if monitor.security.all_certificates().next().is_some() => {
+            return Err(refused(
+                "a change from certificates to a cluster key needs a restart of all servers",
+            ));
+        }
+        // Its peers may already use the key.
+        None if has_key => return Err(refused("removing cluster_key_file needs a restart")),
+        _ => {}
     }
     // Newly configured TLS takes effect only at a restart. Until then, no certificate authenticates this server.
     let mut effective = security.clone();

@@ -123,7 +123,6 @@ impl Server {
         );
         let _entered = runtimes.node.handle.enter();
         monitor.posture().record(&replica.config.data_dir);
-        self.warn_if_exposed();
         cluster.leader.set_local(endpoints.clone());
         let routes = routes.map(|routes| (routes, runtimes.application.clone()));
         let gateway = NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership), &endpoints);
@@ -164,24 +163,6 @@ impl Server {
             self.replica.stopping.clone().run_until_cancelled_owned(task.boxed()),
             &self.runtimes.node.handle,
         );
-    }
-
-    fn warn_if_exposed(&self) {
-        let addresses = self.replica.addresses;
-        let security = &self.monitor.security;
-        let tls = security
-            .certificates
-            .as_ref()
-            .is_some_and(|certificates| !certificates.current().config.optional);
-        for (what, address, safe) in [
-            ("HTTP", addresses.http, tls && security.tokens().is_enabled()),
-            ("Raft", addresses.raft, tls || security.raft_certificates.is_some()),
-            ("gossip", addresses.gossip, self.cluster.members.keyring().is_enabled()),
-        ] {
-            if !address.ip().is_loopback() && !safe {
-                tracing::warn!(what, %address, "this port is neither authenticated nor encrypted; keep it inside a trusted network");
-            }
-        }
     }
 
     pub(crate) fn stop(&self) -> BoxFuture<'_, ()> {

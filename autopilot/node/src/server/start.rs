@@ -124,6 +124,7 @@ async fn start_with(
     open: Open,
 ) -> Result<(Server, TcpListener, AnyState), StartError> {
     spec.setup.config.validate()?;
+    spec.setup.resolve().check_exposure()?;
     spec.setup.config.join = spec.setup.config.targets()?;
     let runtimes = Runtimes::start().map_err(StartError::Threads)?;
     let mut application = spec.application.clone();
@@ -160,6 +161,9 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let layers = setup.layers();
     let ledger_arrival = Arc::default();
     settings.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    if let Some(open) = settings.exposure() {
+        tracing::warn!("this server is open to other machines: {open}; keep it inside a trusted network");
+    }
     for setting in settings.implied() {
         tracing::info!("reconcile_interval implies {setting}; set that key to choose another value");
     }
@@ -230,8 +234,7 @@ async fn start_replica(
     let (events, queue) = Events::new();
     let budget = Budget::new(&config.data_dir);
     apply_identity_copy(settings, application, &budget, may_repair, &events);
-    let (directory, id, security) =
-        data_dir::open(config, application, settings.security.clone(), &discovery)?;
+    let (directory, id, security) = data_dir::open(settings, application, &discovery)?;
     let scrubber = directory.scrubber();
     let peers = PeerClient::new(Arc::clone(&security), Arc::clone(partition));
     let address_provider = GossipAddresses::default();
@@ -239,6 +242,7 @@ async fn start_replica(
         bind(settings, &security, runtime, &address_provider).await?;
     let (Machine { machine, store, extensions, initial_state, restore_trial }, state) =
         open_machine.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
+    directory.make_private();
     let start = RaftStart {
         config: config.clone(),
         memory_budget: settings.memory_budget(),

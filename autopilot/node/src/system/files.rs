@@ -50,8 +50,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 /// Replaces a file atomically, even across a power failure.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
-    remove_if_shared(&temporary)?;
-    let mut file = File::create(&temporary)?;
+    let mut file = create(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     rename(&temporary, path)

@@ -1,6 +1,6 @@
 //! Reads an HTTP request in full, and rejects cross-origin writes.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -316,9 +316,14 @@ fn reject_cross_origin_write(method: &Method, headers: &HeaderMap) -> Result<(),
 
 /// Returns whether only this server's pages can use this host name. Any other name is open to DNS rebinding by its
 /// owner.
-fn is_rebinding_safe(host: &str) -> bool {
-    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-    host.parse::<SocketAddr>().is_ok() || name.parse::<IpAddr>().is_ok() || name == "localhost"
+#[doc(hidden)]
+#[must_use]
+pub fn is_rebinding_safe(host: &str) -> bool {
+    let name = match host.strip_prefix('[') {
+        Some(address) => address.split_once(']').map_or(host, |(address, _)| address),
+        None => host.rsplit_once(':').map_or(host, |(name, _)| name),
+    };
+    name.parse::<IpAddr>().is_ok() || name.eq_ignore_ascii_case("localhost")
 }
 
 #[cfg(test)]

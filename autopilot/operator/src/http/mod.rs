@@ -10,6 +10,8 @@ mod reply;
 mod routes;
 mod streaming;
 
+#[doc(hidden)]
+pub use call::is_rebinding_safe;
 pub use call::{Call, DRAIN_BYTES_MAX, SMALL_BYTES};
 pub use error::{ApiError, CommandOutcome, MAY_HAVE_BEEN_MADE};
 pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget, SharedReply};

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 
 use autopilot_node::testing::support::wait_until;
 use autopilot_node::{DatabaseResult, Durable, FailureKind};
@@ -28,6 +29,14 @@ fn damage(replica: &Replica<Indexed>, name: &str) {
     let mut file = File::options().write(true).open(replica.dir.path().join("sqlite.db")).unwrap();
     file.seek(SeekFrom::Start((page - 1) * 4096)).unwrap();
     file.write_all(&[0xff; 4096]).unwrap();
+}
+
+#[test]
+fn files_are_private() {
+    let replica = Replica::<Everything>::new();
+    for name in ["sqlite.db", "sqlite.db-wal", "sqlite.db-shm"] {
+        assert_eq!(fs::metadata(replica.dir.path().join(name)).unwrap().mode() & 0o077, 0, "{name}");
+    }
 }
 
 #[test]

@@ -115,6 +115,7 @@ impl Network {
         [agent.http, agent.raft, agent.gossip] = [Port::Http, Port::Raft, Port::Gossip]
             .map(|port| format!("{}:{}", Self::address(server), port as u16));
         agent.namespace = Some(self.namespace(server));
+        agent.env.push(("AUTOPILOT_AGENT_INSECURE", "true".into()));
     }
 
     /// Replaces all rules. The delays of several rules add up.

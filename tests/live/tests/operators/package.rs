@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -12,8 +13,7 @@ use super::{expect_failure, expect_success};
 
 /// Installs a package into an empty root, using this machine's dependencies. Returns whether its scripts were run.
 fn install(package: &Path, root: &Path, groups: &str) -> bool {
-    let is_root =
-        fs::metadata("/proc/self").is_ok_and(|this| std::os::unix::fs::MetadataExt::uid(&this) == 0);
+    let is_root = fs::metadata("/proc/self").is_ok_and(|this| this.uid() == 0);
     if !is_root {
         eprintln!("only root can create users, so the package is unpacked and its scripts are not run");
         expect_success(&run(Command::new("dpkg-deb").arg("--extract").args([package, root])));
@@ -32,6 +32,11 @@ fn install(package: &Path, root: &Path, groups: &str) -> bool {
     let users = fs::read_to_string(root.join("etc/passwd")).expect("users");
     assert!(users.starts_with("autopilot:"), "{users}");
     assert!(root.join("var/lib/autopilot").is_dir());
+    let settings = fs::metadata(root.join("etc/autopilot/agent.toml")).expect("the settings");
+    assert_eq!(
+        (settings.mode() & 0o777, Some(settings.gid().to_string().as_str())),
+        (0o640, users.split(':').nth(3))
+    );
     true
 }
 
@@ -103,7 +108,7 @@ fn package_installs_a_working_server() {
     // This address is reserved for documentation, so no interface has it.
     let mut without_network = Command::new(&program);
     let error = expect_failure(&run(without_network
-        .args(["agent", "--bind=192.0.2.1", "--data-dir"])
+        .args(["agent", "--bind=192.0.2.1", "--insecure", "--data-dir"])
         .arg(dir.path().join("without-network"))));
     assert!(error.contains("no interface of this machine has that address"), "{error}");
     // The demo has its own timeouts.

@@ -1,5 +1,4 @@
-//! Runs "Secure a three-server cluster" from docs/operations/tls.md, with a directory and a loopback address per
-//! machine.
+//! Runs the manual's two recipes for a secure cluster, with a directory and a loopback address per machine.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -22,25 +21,42 @@ fn shell(dir: &Path, line: &str) -> Command {
 }
 
 #[test]
-fn documented_ten_lines_secure_a_cluster() {
-    let text = document("docs/operations/tls.md");
-    let block = text.split("```sh secured\n").nth(1).and_then(|rest| rest.split("```").next());
+fn documented_ten_lines_secure_a_cluster_with_a_key() {
+    follow("docs/operations/deployment.md", 0, &["agent.toml", "cluster.key"]);
+}
+
+#[test]
+fn documented_ten_lines_secure_a_cluster_with_certificates() {
+    follow("docs/operations/tls.md", 100, &["agent.toml", "ca.pem", "nN.pem", "nN-key.pem"]);
+}
+
+/// `files` are copied to each machine, with its number in place of `N`.
+fn follow(page: &str, subnet: u32, files: &[&str]) {
     // Loopback addresses that nothing else uses.
     let number = std::process::id();
-    let net = format!("127.{}.{}.", 1 + number % 250, 1 + number / 250 % 250);
-    let block = block.expect("the documented commands").replace("10.0.0.", &net);
+    let net = format!("127.{}.{}.", 1 + number % 250, 1 + subnet + number / 250 % 100);
+    let mut text = document(page).replace("10.0.0.", &net);
+    for directory in ["/etc/autopilot/", "/var/"] {
+        text = text.replace(directory, "");
+    }
+    let fenced =
+        |kind: &str| text.split(&format!("```{kind}\n")).nth(1).and_then(|rest| rest.split("```").next());
+    let block = fenced("sh secured").expect("the documented commands");
     assert!(block.lines().count() <= 10, "{block}");
     let dir = TempDir::new().expect("a temporary directory");
     let workstation = dir.path().join("workstation");
     let mut servers = Vec::new();
     let mut variables = String::new();
     std::fs::create_dir(&workstation).expect("a new directory");
+    if let Some(settings) = fenced("toml production") {
+        std::fs::write(workstation.join("agent.toml"), settings).expect("a file");
+    }
     for line in block.lines().filter(|line| !line.starts_with('#')) {
         if let Some(machine) = line.strip_prefix("n=").and_then(|rest| rest.split(';').next()) {
             let machine_dir = dir.path().join(machine);
             std::fs::create_dir(&machine_dir).expect("a new directory");
-            for file in ["agent.toml", "ca.pem", &format!("n{machine}.pem"), &format!("n{machine}-key.pem")] {
-                std::fs::copy(workstation.join(file), machine_dir.join(file)).expect("a generated file");
+            for file in files.iter().map(|file| file.replace('N', machine)) {
+                std::fs::copy(workstation.join(&file), machine_dir.join(&file)).expect("a generated file");
             }
             let log = std::fs::File::create(machine_dir.join("log")).expect("a log file");
             let line = line.replace("; autopilot", "; exec autopilot");

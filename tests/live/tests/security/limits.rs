@@ -14,7 +14,7 @@ fn send_burst(server: &str) -> String {
     let mut stream = TcpStream::connect(server).expect("failed to connect");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("failed to set the timeout");
     stream
-        .write_all("GET / HTTP/1.1\r\nHost: x\r\n\r\n".repeat(300).as_bytes())
+        .write_all("GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(300).as_bytes())
         .expect("failed to send the requests");
     let (mut responses, mut buffer) = (Vec::new(), [0; 1 << 16]);
     while String::from_utf8_lossy(&responses).matches("HTTP/1.1 ").count() < 300 {

@@ -1,7 +1,9 @@
 //! Clusters secured with TLS and tokens, set up with the documented commands.
 
 mod applications;
+mod cluster_key;
 mod consul_client;
+mod defaults;
 mod documented_setup;
 mod invalid_settings;
 mod limits;
@@ -14,6 +16,7 @@ mod secrets;
 mod systemd;
 mod unauthenticated;
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -28,8 +31,13 @@ struct Credentials(TempDir);
 impl Credentials {
     /// Creates a CA, a certificate for each server, and the token `ops` with all permissions.
     fn new(servers: &[&str]) -> Self {
-        let credentials = Self(TempDir::new().expect("a temporary directory"));
+        let credentials = Self::without_certificates();
         credentials.cli(&[&["tls", "init"], servers].concat());
+        credentials
+    }
+
+    fn without_certificates() -> Self {
+        let credentials = Self(TempDir::new().expect("a temporary directory"));
         credentials.add_token(&["ops", "--write", "", "--operate"]);
         credentials
     }
@@ -59,6 +67,8 @@ impl Credentials {
         let before = std::fs::read_to_string(self.path("agent.toml")).unwrap_or_default();
         std::fs::write(self.path("agent.toml"), format!("{before}{text}\n"))
             .expect("failed to write the file");
+        // It may hold gossip keys.
+        std::fs::set_permissions(self.path("agent.toml"), PermissionsExt::from_mode(0o600)).expect("a mode");
     }
 
     fn token(&self, name: &str) -> String {

@@ -244,6 +244,7 @@ fn restart_with_weaker_security_is_reported() {
     {
         cluster.agents[weak].kill();
         cluster.agents[weak].flags = flags;
+        cluster.agents[weak].flags.push("--insecure".to_owned());
         cluster.restart(weak);
         cluster.agents[weak].wait_for_log(&format!("less secured than in its previous run: {what}"));
         wait_for_warning(&cluster, leader, &format!("{name} is less secured than other servers: {what}"));

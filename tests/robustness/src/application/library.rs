@@ -126,7 +126,13 @@ async fn serve(settings: Settings) -> Result<()> {
     let raft = Raft::builder(&*settings.node_name, wrapped)
         .log_store(directory.log(LogOptions::default())?)
         .snapshots(directory.snapshots(2)?)
-        .transport(TcpTransport::bind((settings.bind, RAFT_PORT), TcpOptions::default()).await?)
+        .transport(
+            TcpTransport::bind(
+                (settings.bind, RAFT_PORT),
+                TcpOptions { insecure: true, ..TcpOptions::default() },
+            )
+            .await?,
+        )
         .start()
         .await?;
     let zone = move |id: &ServerId| {

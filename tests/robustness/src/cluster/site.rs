@@ -157,7 +157,8 @@ impl Site {
             (Program::Sqlite, _) => command.arg("bin/application").env("DATABASE", "sqlite"),
             (Program::Library, _) => command.args(["bin/library", "serve"]),
         };
-        command.current_dir(&self.root);
+        // A variable, because the previous release has no such flag.
+        command.current_dir(&self.root).env("AUTOPILOT_AGENT_INSECURE", "true");
         command.args(["--node-name", name, "--bind", &Network::address(host).to_string()]);
         command.arg("--data-dir").arg(server.data());
         command

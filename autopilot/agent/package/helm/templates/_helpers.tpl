@@ -23,6 +23,24 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* The values of clusterKey, as JSON. A release from an earlier chart has none. */}}
+{{- define "autopilot.clusterKey" -}}
+{{- merge (dict) (.Values.clusterKey | default dict) (dict "secretName" "" "plain" "refuse") | toJson }}
+{{- end }}
+
+{{/* Says how other pods could use the servers without credentials. Empty for a secured release. */}}
+{{- define "autopilot.exposure" -}}
+{{- $key := include "autopilot.clusterKey" . | fromJson }}
+{{- $open := list }}
+{{- if not $key.secretName }}
+  {{- if not .Values.tls.secretName }}{{ $open = append $open "Raft and HTTP are unencrypted" }}{{ end }}
+  {{- if not .Values.gossip.secretName }}{{ $open = append $open "gossip is unencrypted" }}{{ end }}
+{{- else if ne $key.plain "refuse" }}{{ $open = append $open "the servers accept plaintext" }}
+{{- end }}
+{{- if not .Values.tokens.secretName }}{{ $open = append $open "clients need no token" }}{{ end }}
+{{- join "; " $open }}
+{{- end }}
+
 {{/* Refuses the unsafe values that values.schema.json cannot express. */}}
 {{- define "autopilot.validate" -}}
 {{- $name := include "autopilot.name" . }}
@@ -36,8 +54,15 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if gt (int .Values.minQuorum) $replicas }}
   {{- fail "minQuorum must not exceed replicas, or stopped servers remain voters; to scale down, first run \"autopilot operator autopilot set-config --min-quorum N\", then lower both values" }}
 {{- end }}
-{{- if and .Values.tokens.secretName (not .Values.tls.secretName) }}
-  {{- fail "tokens.secretName requires tls.secretName, or tokens travel in plaintext" }}
+{{- $key := include "autopilot.clusterKey" . | fromJson }}
+{{- if and $key.secretName .Values.tls.secretName }}
+  {{- fail "clusterKey.secretName conflicts with tls.secretName; use either a cluster key or certificates" }}
+{{- end }}
+{{- if and .Values.tokens.secretName (not .Values.tls.secretName) (or (not $key.secretName) (eq $key.plain "send")) }}
+  {{- fail "tokens.secretName requires tls.secretName, or clusterKey.secretName after its step \"send\"; otherwise tokens travel in plaintext" }}
+{{- end }}
+{{- if and (include "autopilot.exposure" .) (not .Values.insecure) }}
+  {{- fail (printf "every pod could use this release: %s. For a new release, set clusterKey.secretName and tokens.secretName. If you upgrade a secured one, keep its values with --reuse-values. To keep one open, or until it is secured, set insecure=true" (include "autopilot.exposure" .)) }}
 {{- end }}
 {{- if and (ne .Values.service.type "ClusterIP") (not .Values.tokens.secretName) }}
   {{- fail (printf "service.type %s requires tokens.secretName, or every client has full access" .Values.service.type) }}
@@ -59,7 +84,8 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- $managed := list "config" "node-name" "node-id" "data-dir" "bind" "advertise" "raft-addr" "http-addr" "gossip-addr"
   "bootstrap-expect" "join" "shutdown-wait" "autopilot-min-quorum" "log-level" "log-json" "tls-cert" "tls-key" "tls-ca"
-  "gossip-keys-file" "backup-interval" "backup-dir" "backup-retain" "backup-command" }}
+  "gossip-keys-file" "cluster-key-file" "cluster-key-plain" "http-names" "insecure"
+  "backup-interval" "backup-dir" "backup-retain" "backup-command" }}
 {{- $unsupported := dict
   "tls-verify-clients" "the kubelet's probes have no client certificate"
   "read-replica" "a cluster of read replicas has no voters"

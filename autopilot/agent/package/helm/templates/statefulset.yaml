@@ -3,9 +3,11 @@
 {{- $current := include "autopilot.current" . | fromJson }}
 {{- $strategy := include "autopilot.strategy" . }}
 {{- $repository := required "image.repository is required: build the package's Dockerfile and push the image" .Values.image.repository }}
-{{- $scheme := empty .Values.tls.secretName | ternary "HTTP" "HTTPS" }}
+{{- $key := include "autopilot.clusterKey" . | fromJson }}
+{{- $scheme := or $key.secretName .Values.tls.secretName | empty | ternary "HTTP" "HTTPS" }}
 {{- $backup := .Values.backup | default dict }}
 {{- $secrets := dict }}
+{{- with $key.secretName }}{{ $_ := set $secrets "key" . }}{{ end }}
 {{- range $feature := list "tls" "gossip" "tokens" }}
   {{- with (get $.Values $feature).secretName }}{{ $_ := set $secrets $feature . }}{{ end }}
 {{- end -}}
@@ -119,6 +121,13 @@ spec:
             {{- if .Values.log.json }}
             - --log-json
             {{- end }}
+            {{- if $secrets.key }}
+            - --cluster-key-file=/etc/autopilot/key/cluster.key
+            - --cluster-key-plain={{ $key.plain }}
+            {{- $service := printf "%s.%s" $name .Release.Namespace }}
+            {{- $names := list $name $service (print $service ".svc") (print $service ".svc.cluster.local") }}
+            - --http-names={{ concat $names ($key.names | default list) | join "," }}
+            {{- end }}
             {{- if $secrets.tls }}
             - --tls-ca=/etc/autopilot/tls/ca.pem
             - --tls-cert=/etc/autopilot/tls/$(AUTOPILOT_AGENT_NODE_NAME).pem
@@ -155,10 +164,15 @@ spec:
             - name: AUTOPILOT_AGENT_BOOTSTRAP_EXPECT
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: bootstrap-expect}
-            {{- if $secrets.tls }}
+            {{- if .Values.insecure }}
+            # A variable too, so that the image can be rolled back.
+            - name: AUTOPILOT_AGENT_INSECURE
+              value: "true"
+            {{- end }}
+            {{- if eq $scheme "HTTPS" }}
             # For the command line in "kubectl exec".
             - name: AUTOPILOT_CACERT
-              value: /etc/autopilot/tls/ca.pem
+              value: /etc/autopilot/{{ empty $secrets.key | ternary "tls" "key" }}/ca.pem
             - name: AUTOPILOT_HTTP_ADDR
               value: https://localhost:8500
             {{- end }}

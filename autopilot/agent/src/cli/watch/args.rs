@@ -24,6 +24,10 @@ fn unless_empty(name: &'static str) -> Option<&'static str> {
 }
 
 #[derive(Debug, Args)]
+#[command(
+    mut_arg("insecure", |flag| flag.env(unless_empty("AUTOPILOT_WATCH_INSECURE"))),
+    mut_arg("http_names", |flag| flag.env(unless_empty("AUTOPILOT_WATCH_HTTP_NAMES")))
+)]
 pub(crate) struct EtcdArgs {
     /// Comma-separated client URLs; the other members are discovered through them
     #[arg(

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use autopilot_node::ApiServer;
+use autopilot_node::config::ConfigError;
 use autopilot_operator::http::{Permission, Place, Reply, Routes};
 use autopilot_operator::{Host, Metrics, Operator};
 use axum::Router;
@@ -15,7 +16,12 @@ use tokio::net::TcpListener;
 use super::args::EtcdArgs;
 use super::backend::ApiBackend;
 
-async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+async fn bind(server: &ApiServer, address: SocketAddr, remedy: &str) -> anyhow::Result<TcpListener> {
+    if let Err(ConfigError::Value { message, .. }) = server.check_address(address) {
+        bail!(
+            "{message}; {remedy}, or, on a trusted network, set AUTOPILOT_WATCH_INSECURE=true (--insecure)"
+        );
+    }
     TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
 }
 
@@ -28,19 +34,20 @@ fn scrape(backend: &ApiBackend) -> String {
 pub(super) async fn start(args: &EtcdArgs, backend: &Arc<ApiBackend>) -> anyhow::Result<Option<ApiServer>> {
     let operator = Arc::new(Operator::with(Arc::clone(backend), backend.metrics.clone(), None));
     tokio::spawn(Arc::clone(&operator).run());
+    if args.listen.is_none() && args.metrics_addr.is_none() {
+        return Ok(None);
+    }
+    let server = ApiServer::new(args.api.clone())?;
     if let Some(address) = args.metrics_addr {
         let backend = Arc::clone(backend);
         let text = get(async move || ([("content-type", Metrics::CONTENT_TYPE)], scrape(&backend)));
         let router = Router::new().route("/metrics", text.clone()).route("/v1/agent/metrics", text);
-        tokio::spawn(axum::serve(bind(address).await?, router).into_future());
+        let open = server.without_authentication();
+        let remedy = "instead of --metrics-addr, use /metrics of --listen with TLS and a token";
+        tokio::spawn(open.serve_router(bind(&open, address, remedy).await?, router));
     }
     let Some(address) = args.listen else { return Ok(None) };
-    let server = ApiServer::new(args.api.clone())?;
-    if !address.ip().is_loopback() && !server.is_secured() {
-        eprintln!(
-            "Warning: {address} does not require both TLS and a token; keep it inside a trusted network"
-        );
-    }
+    let listener = bind(&server, address, "give --listen certificates, and tokens in --config").await?;
     let metrics = Routes::new(Arc::clone(backend)).route(
         Method::GET,
         "/metrics",
@@ -48,8 +55,6 @@ pub(super) async fn start(args: &EtcdArgs, backend: &Arc<ApiBackend>) -> anyhow:
         Permission::View,
         async |backend, _| Ok(Reply::new(StatusCode::OK, Metrics::CONTENT_TYPE, scrape(&backend))),
     );
-    tokio::spawn(
-        server.serve(bind(address).await?, [operator.standalone_endpoints(), metrics.finish()].concat()),
-    );
+    tokio::spawn(server.serve(listener, [operator.standalone_endpoints(), metrics.finish()].concat()));
     Ok(Some(server))
 }

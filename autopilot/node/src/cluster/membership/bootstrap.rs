@@ -3,13 +3,14 @@
 //! The candidate with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). The
 //! configuration lists the expected number of servers, by smallest id. They receive it through the log, and any others
 //! join as new servers. A server that has Raft state, or has seen a member of a cluster since it started, never
-//! initiates a bootstrap or agrees to one.
+//! initiates a bootstrap or agrees to one. Nor does one with a join address that has not responded.
 //!
 //! In Consul, every server writes the first configuration itself. Servers with different views then write different entries
 //! at the same index and term, which Raft takes to be equal. A single writer avoids that.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::http::Method;
@@ -27,10 +28,8 @@ use crate::network::gossip::{JoinError, Liveness, MemberView};
 /// How long the same candidates must be seen, so that a late one is not left out. It also covers two calls of a
 /// cluster to its lost members, in case the candidates are those, with empty disks.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// The settle time while some join addresses have not responded, because other new servers may know only those
-/// addresses and form a separate cluster. It also applies to a server that would bootstrap alone. That server may have
-/// lost its disk while its old cluster still runs, and the members of that cluster, which keep calling it,
-/// need time to reach it. If it has join addresses, one of them must respond first, however long that takes.
+/// The settle time of a server that would bootstrap alone. It may have lost its disk while its old cluster still runs, and
+/// the members of that cluster, which keep calling it, need time to reach it.
 const LONG_SETTLE_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a candidate objects.
@@ -200,42 +199,53 @@ fn explain_no_cluster(members: &[MemberView], own_id: &str) -> String {
     }
 }
 
-/// Contacts every join address, and sets `all_contacted` once all have responded.
+/// Contacts every join address, and records those that have never responded.
 ///
 /// Gossip alone stops at the first contact. Servers that start together with different join addresses could then split
 /// into groups that never meet.
-async fn contact_join_addresses(membership: &Membership, all_contacted: &AtomicBool) {
+async fn contact_join_addresses(Membership { cluster, replica, diagnostics, .. }: &Membership) {
+    let mut responded = BTreeSet::new();
     loop {
-        let mut responses = JoinSet::new();
-        let Found { addresses: names, is_complete: mut resolved } =
-            membership.cluster.members.discovery.lookup().await;
-        if resolved {
-            let discovered = names.iter().filter(|name| !membership.replica.config.join.contains(name));
-            *membership.diagnostics.discovered.lock() = discovered.cloned().collect();
-        }
-        for name in &names {
-            let addresses = tokio::net::lookup_host(name).await;
-            resolved &= addresses.is_ok();
-            for address in addresses
-                .into_iter()
-                .flatten()
-                .filter(|address| address.is_ipv4() == membership.replica.addresses.gossip.is_ipv4())
-            {
-                let members = membership.cluster.members.clone();
-                responses.spawn(async move {
-                    let address = address.to_string();
-                    let joined = members.join(&address);
-                    matches!(
-                        tokio::time::timeout(CONTACT_INTERVAL, joined).await,
-                        Ok(Ok(_) | Err(JoinError::Own { .. }))
-                    )
+        let Found { addresses: names, is_complete } = cluster.members.discovery.lookup().await;
+        let (mut silent, mut contacts) = (BTreeSet::new(), JoinSet::new());
+        for name in names {
+            let Some(addresses) = possible_peers(&name, replica.addresses.gossip).await else {
+                silent.insert(name);
+                continue;
+            };
+            for address in addresses {
+                let members = cluster.members.clone();
+                contacts.spawn(async move {
+                    let joined =
+                        tokio::time::timeout(CONTACT_INTERVAL, members.join(&address.to_string())).await;
+                    (address, matches!(joined, Ok(Ok(_) | Err(JoinError::Own { .. }))))
                 });
             }
         }
-        let all = responses.join_all().await.into_iter().all(|responded| responded);
-        all_contacted.store(resolved && all, Ordering::Relaxed);
+        let mut listed = BTreeSet::new();
+        for (address, has_responded) in contacts.join_all().await {
+            if has_responded || responded.contains(&address) {
+                listed.insert(address);
+            } else {
+                silent.insert(address.to_string());
+            }
+        }
+        responded = listed;
+        *diagnostics.silent_addresses.lock() = is_complete.then_some(silent);
         tokio::time::sleep(CONTACT_INTERVAL).await;
     }
+}
+
+/// Returns the addresses of a name at which another server may be, or `None` if it has none that this server can reach.
+async fn possible_peers(name: &str, own: SocketAddr) -> Option<Vec<SocketAddr>> {
+    let addresses = tokio::net::lookup_host(name).await.ok()?;
+    let mut addresses: Vec<SocketAddr> = addresses.filter(|it| it.is_ipv4() == own.is_ipv4()).collect();
+    if addresses.is_empty() {
+        return None;
+    }
+    // Many systems resolve their own host name to a loopback address.
+    addresses.retain(|it| own.ip().is_loopback() || !it.ip().is_loopback());
+    Some(addresses)
 }
 
 /// Logs what is missing until a cluster exists.
@@ -259,10 +269,9 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     let expect = membership.replica.config.bootstrap_expect;
     if !membership.cluster.raft.has_state() {
         let joins = !membership.cluster.members.discovery.is_empty();
-        let all_contacted = AtomicBool::new(!joins);
         let initial_voters = tokio::select! {
-            ids = wait_for_candidates(&membership, expect, &all_contacted), if expect > 0 => Some(ids),
-            () = contact_join_addresses(&membership, &all_contacted), if joins => None,
+            ids = wait_for_candidates(&membership, expect), if expect > 0 => Some(ids),
+            () = contact_join_addresses(&membership), if joins => None,
             () = log_while_waiting(&membership.cluster), if expect == 0 => None,
             () = wait_for_membership(&membership.cluster.raft) => None,
             () = membership.replica.stopping.cancelled() => return,
@@ -297,11 +306,7 @@ async fn wait_for_membership(raft: &Raft) {
 }
 
 /// Waits until this server must bootstrap with the returned ids.
-async fn wait_for_candidates(
-    membership: &Membership,
-    expect: u32,
-    all_contacted: &AtomicBool,
-) -> Vec<String> {
+async fn wait_for_candidates(membership: &Membership, expect: u32) -> Vec<String> {
     let mut observed: Option<(BootstrapStatus, Instant)> = None;
     let mut last_logged: Option<(BootstrapStatus, Instant)> = None;
     loop {
@@ -327,18 +332,28 @@ async fn wait_for_candidates(
             }
             last_logged = Some((status.clone(), Instant::now()));
         }
-        let may_be_incomplete = expect == 1 || !all_contacted.load(Ordering::Relaxed);
-        let settle = if may_be_incomplete { LONG_SETTLE_TIME } else { SETTLE_TIME };
-        let is_first = |ids: &[String]| ids.first().is_some_and(|id| id == membership.cluster.id.as_str());
+        let settle = if expect == 1 { LONG_SETTLE_TIME } else { SETTLE_TIME };
         if let BootstrapStatus::Ready(mut ids) = status
             && since.elapsed() >= settle
-            && is_first(&ids)
-            && all_agree(membership, expect, &ids).await
         {
-            ids.truncate(expect as usize);
-            return ids;
+            if let Err(objection) = membership.check_join_addresses() {
+                report(membership, &format!("this server cannot bootstrap a cluster: {objection}"));
+            } else if ids[0] != membership.cluster.id.as_str() {
+                *membership.diagnostics.bootstrap_objection.lock() = None;
+            } else if all_agree(membership, expect, &ids).await {
+                ids.truncate(expect as usize);
+                return ids;
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Keeps the objection for the errors that clients get, and logs it once.
+fn report(membership: &Membership, objection: &str) {
+    let previous = membership.diagnostics.bootstrap_objection.lock().replace(objection.to_owned());
+    if previous.as_deref() != Some(objection) {
+        tracing::warn!("{objection}");
     }
 }
 
@@ -354,13 +369,8 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
         expect,
         candidates: candidate_ids.to_vec(),
     };
-    let report = |text: String| {
-        if membership.diagnostics.bootstrap_objection.lock().replace(text.clone()).as_ref() != Some(&text) {
-            tracing::warn!("{text}");
-        }
-    };
     if let Err(objection) = agree(membership, &request) {
-        report(format!("this server cannot bootstrap a cluster: {objection}"));
+        report(membership, &format!("this server cannot bootstrap a cluster: {objection}"));
         return false;
     }
     let others: Vec<MemberView> =
@@ -379,7 +389,10 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
             Some(BootstrapResponse::Objects(why)) => why,
             None => "it does not respond over HTTP; check its HTTP port and TLS settings".to_owned(),
         };
-        report(format!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name));
+        report(
+            membership,
+            &format!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name),
+        );
         agreed = false;
     }
     // A server that misses the withdrawal keeps refusing other initiators, so retry until all have received it.

@@ -49,7 +49,7 @@ pub(crate) fn agree(membership: &Membership, request: &BootstrapRequest) -> Resu
     if let Some(name) = &*membership.diagnostics.seen_in_cluster.lock() {
         return Err(format!("it has seen {name} in an existing cluster; its log says what to do"));
     }
-    membership.check_discovered()?;
+    membership.check_join_addresses()?;
     membership.bootstrap_promise.lock().grant(
         request,
         membership.replica.config.bootstrap_expect,

@@ -16,7 +16,6 @@ use super::departure::Departure;
 use crate::cluster::client::ClusterClient;
 use crate::cluster::formats::Formats;
 use crate::cluster::replica::Replica;
-use crate::network::gossip::Liveness;
 
 pub(crate) struct Membership {
     pub(crate) replica: Arc<Replica>,
@@ -36,8 +35,8 @@ pub(crate) struct Membership {
 pub(crate) struct Diagnostics {
     /// The name of a cluster member that this server saw while it waited to bootstrap.
     pub(super) seen_in_cluster: Mutex<Option<String>>,
-    /// The gossip addresses that join commands and functions have listed while this server waited to bootstrap.
-    pub(super) discovered: Mutex<BTreeSet<String>>,
+    /// The join addresses that have not responded while this server waited to bootstrap. `None` until all are known.
+    pub(super) silent_addresses: Mutex<Option<BTreeSet<String>>>,
     /// Why this server's last attempt to bootstrap with the current candidates failed.
     pub(super) bootstrap_objection: Mutex<Option<String>>,
     /// Who removed this server and why, if it knows of a removal.
@@ -71,24 +70,23 @@ impl Membership {
         }
     }
 
-    /// Objects to a bootstrap while join commands or functions list more machines than gossip has found. Unlike a fixed
-    /// list, they name machines that exist, so the silent ones may hold a cluster. Only the numbers are compared,
-    /// because a server may advertise another address than the listed one.
-    pub(super) fn check_discovered(&self) -> Result<(), String> {
-        let members = self.cluster.members.list();
-        let mut listed = self.diagnostics.discovered.lock().clone();
-        let alive: Vec<_> = members.iter().filter(|member| member.liveness == Liveness::Alive).collect();
-        if listed.len() <= alive.len() {
+    /// Objects to a bootstrap until every join address has responded, because a silent one may hold a cluster.
+    pub(super) fn check_join_addresses(&self) -> Result<(), String> {
+        let discovery = &self.cluster.members.discovery;
+        if discovery.is_empty() {
             return Ok(());
         }
-        for member in alive {
-            listed.remove(&member.gossip.to_string());
+        match &*self.diagnostics.silent_addresses.lock() {
+            Some(silent) if silent.is_empty() => Ok(()),
+            Some(silent) => Err(format!(
+                "it has join addresses that do not respond and may hold a cluster ({}); start or reconnect their \
+                 servers, which must advertise these addresses, or, if they hold no data, leave them out of join",
+                Vec::from_iter(silent.iter().cloned()).join(", ")
+            )),
+            None => Err(discovery
+                .failure()
+                .unwrap_or_else(|| "it has not tried its join addresses yet".to_owned())),
         }
-        Err(format!(
-            "its join command lists machines that do not respond and may hold a cluster ({}); start or reconnect \
-             their servers, or, if they hold no data, leave them out of the command's output",
-            Vec::from_iter(listed).join(", ")
-        ))
     }
 
     /// Returns the running autopilot, which attributes its changes to the sender of this request.

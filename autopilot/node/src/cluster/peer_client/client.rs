@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
-use super::connector::{Connector, Peer, base_url};
+use super::connector::{Connector, Peer, base_url, base_url_with_key};
 use crate::machine::work;
 use crate::network::headers::{CLUSTER, INTERNAL, SERVER_TOKEN};
 use crate::network::partition::Partition;
@@ -51,11 +51,16 @@ impl PeerClient {
             .http1_max_buf_size(BUFFER_BYTES)
             .pool_max_idle_per_host(16)
             .pool_idle_timeout(IDLE_TIMEOUT)
-            .build(Connector::new(security.certificates.clone()));
+            .build(Connector::new(Arc::clone(&security)));
         Self { client, security, runtime: Handle::current(), partition }
     }
 
     pub(crate) fn uses_tls(&self) -> bool {
+        self.verifies_ids() || self.security.keyring.current().dialling_key().is_some()
+    }
+
+    /// Whether only the server with the expected id can respond.
+    pub(crate) fn verifies_ids(&self) -> bool {
         self.security.certificates.is_some()
     }
 
@@ -70,8 +75,11 @@ impl PeerClient {
 
     /// Starts a request to a server for a path and query.
     pub(crate) fn request(&self, method: Method, to: &Peer, path: &str) -> request::Builder {
-        let request = Request::builder().method(method);
-        let request = request.uri(format!("{}{path}", base_url(to, self.security.certificates.is_some())));
+        let base = match self.security.keyring.current().dialling_key() {
+            Some(key_id) => base_url_with_key(to, key_id),
+            None => base_url(to, self.verifies_ids()),
+        };
+        let request = Request::builder().method(method).uri(format!("{base}{path}"));
         match &self.security.tokens().server_token {
             Some(token) => request.header(SERVER_TOKEN, token.reveal()),
             None => request,

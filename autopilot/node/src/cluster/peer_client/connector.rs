@@ -1,7 +1,8 @@
-//! Connects to other servers over TCP, with TLS if this server has certificates.
+//! Connects to other servers over TCP, with TLS if this server has certificates or a cluster key.
 //!
 //! Connections are pooled by server id as well as address, so that a request never reaches another server that took
-//! over the address. The URL therefore contains both.
+//! over the address. The URL therefore contains both. With a cluster key it has the key's id instead, so that no request
+//! uses a connection that the removal of an old key will close.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,6 +22,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use tower_service::Service;
 
+use crate::network::security::Security;
 use crate::network::security::certificates::Certificates;
 
 /// The idle time before TCP keepalive starts, and how long it probes.
@@ -50,6 +52,10 @@ pub(super) fn base_url(peer: &Peer, tls: bool) -> String {
     }
 }
 
+pub(super) fn base_url_with_key(peer: &Peer, key_id: &str) -> String {
+    format!("https://{key_id}@{}", peer.http)
+}
+
 /// Returns the expected server id in a URL.
 fn server_id_in(url: &Uri) -> Option<String> {
     let digits = url.authority()?.as_str().split_once('@')?.0;
@@ -59,13 +65,13 @@ fn server_id_in(url: &Uri) -> Option<String> {
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     tcp: HttpConnector,
-    certificates: Option<Arc<Certificates>>,
+    security: Arc<Security>,
 }
 
 type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 
 impl Connector {
-    pub(super) fn new(certificates: Option<Arc<Certificates>>) -> Self {
+    pub(super) fn new(security: Arc<Security>) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -74,17 +80,27 @@ impl Connector {
         tcp.set_keepalive(Some(KEEPALIVE));
         tcp.set_keepalive_interval(Some(KEEPALIVE / 5));
         tcp.set_keepalive_retries(Some(5));
-        Self { tcp, certificates }
+        Self { tcp, security }
     }
 
     async fn dial(mut self, url: Uri) -> io::Result<Stream> {
         let plain = self.tcp.call(url.clone()).await.map_err(io::Error::other)?.into_inner();
-        let certificates = self.certificates.as_ref().filter(|_| url.scheme_str() == Some("https"));
-        let Some(certificates) = certificates else { return Ok(Stream::plain(plain)) };
-        let secured = tokio::time::timeout(CONNECT_TIMEOUT, secure(plain, certificates, server_id_in(&url)));
-        match secured.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(stream) => Ok(stream),
-            Err(_) if certificates.current().config.optional => {
+        if url.scheme_str() != Some("https") {
+            return Ok(Stream::plain(plain));
+        }
+        let certificates = self.security.certificates.as_ref();
+        let handshake = async {
+            match certificates {
+                Some(certificates) => secure(plain, certificates, server_id_in(&url)).await,
+                None => self.security.keyring.current().connect(plain).await,
+            }
+        };
+        match tokio::time::timeout(CONNECT_TIMEOUT, handshake)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        {
+            Ok(stream) => Ok(Stream(TokioIo::new(Either::Right(Box::new(stream))))),
+            Err(_) if certificates.is_some_and(|it| it.current().config.optional) => {
                 Ok(Stream::plain(self.tcp.call(url).await.map_err(io::Error::other)?.into_inner()))
             }
             Err(error) => {
@@ -100,7 +116,7 @@ async fn secure(
     plain: TcpStream,
     certificates: &Certificates,
     expected_id: Option<String>,
-) -> io::Result<Stream> {
+) -> io::Result<Revocable<TlsStream<TcpStream>>> {
     let current = certificates.current();
     let connector = TlsConnector::from(Arc::clone(&current.mutual.client));
     let stream = connector.connect(current.config.name.clone(), plain).await?;
@@ -115,7 +131,7 @@ async fn secure(
     }
     let revocation =
         certificates.revocation(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
-    Ok(Stream(TokioIo::new(Either::Right(Box::new(Revocable::new(stream, revocation))))))
+    Ok(Revocable::new(stream, revocation))
 }
 
 impl Service<Uri> for Connector {

@@ -4,7 +4,7 @@
 //! work. The file is removed last, before the server serves or gossips, so a crash repeats all steps.
 //!
 //! The copy keeps the application's data with its sessions, the server id, and autopilot's configuration and policy. It
-//! drops the other members and their addresses, any fence or quarantine, and the ledger: missing servers, overrides,
+//! drops the other members and their addresses, any fence or quarantine, the record of its security, and the ledger: missing servers, overrides,
 //! tombstones and the audit log.
 
 use std::collections::BTreeMap;
@@ -21,13 +21,14 @@ use thiserror::Error;
 
 use crate::machine::control::{Control, ControlCommand, KeptLedger, LedgerVersion};
 use crate::network::gossip::peer_file;
+use crate::network::security::posture;
 use crate::system::disk::volume;
 use crate::system::files;
 
 pub(crate) const FILE: &str = "detach";
 /// The files that describe the original cluster.
-const FORGOTTEN: [&str; 6] =
-    [peer_file::FILE, "identity-copy", "rebuilds", "last-backup", "fence", "fence-copy"];
+const FORGOTTEN: [&str; 7] =
+    [peer_file::FILE, posture::FILE, "identity-copy", "rebuilds", "last-backup", "fence", "fence-copy"];
 
 /// A request that the next start turns a stopped server's data into a single-server cluster, which is unrelated to the
 /// original. This is `autopilot operator raft detach`. All calls block.

@@ -78,7 +78,7 @@ pub(crate) async fn fetch_from(peers: &PeerClient, peer: &Peer) -> Response {
     }
     let description = peers.get_ok(None, peer, "/v1/agent/self", TIMEOUT).await;
     let description = description.and_then(|body| serde_json::from_slice::<Value>(&body).ok());
-    let is_identified = peers.uses_tls()
+    let is_identified = peers.verifies_ids()
         || description.is_some_and(|it| it["Config"]["NodeID"].as_str() == peer.id.as_deref());
     match status {
         _ if !is_identified => Response::Unidentified,

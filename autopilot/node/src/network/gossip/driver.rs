@@ -111,7 +111,7 @@ impl Driver {
         if self.last_rejection_log.is_none_or(|last| last.elapsed() >= REJECTION_LOG_INTERVAL) {
             self.last_rejection_log = Some(Instant::now());
             tracing::warn!(%from, "rejected a gossip datagram: {rejection}; if a server of this cluster sent it, \
-                 compare their gossip keys");
+                 compare their cluster keys or gossip keys");
         }
     }
 

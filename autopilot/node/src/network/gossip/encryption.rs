@@ -133,6 +133,10 @@ impl Keyring {
         (!self.keys.is_empty()).then_some(self.plain)
     }
 
+    pub(crate) fn keys(&self) -> &[Key] {
+        &self.keys
+    }
+
     /// # Errors
     /// [`KeyError::None`] and [`KeyError::TooMany`].
     pub(crate) fn new(keys: Vec<Key>, plain: PlaintextMode) -> Result<Self, KeyError> {

@@ -103,7 +103,7 @@ pub enum JoinError {
     },
     /// No server responded in time.
     #[error("no server responded at {address} within {} s; check that it is the gossip address (UDP) of a running \
-         server of the same application in datacenter {datacenter}, with the same gossip keys and cluster_name", JOIN_TIMEOUT.as_secs())]
+         server of the same application in datacenter {datacenter}, with the same cluster key, gossip keys and cluster_name", JOIN_TIMEOUT.as_secs())]
     NoAnswer {
         /// The target address.
         address: SocketAddr,

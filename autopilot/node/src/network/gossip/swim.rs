@@ -268,7 +268,7 @@ impl Gossip {
             self.join_addresses.iter().partition(|address| self.foreign_peers.contains(**address));
         let is_periodic_retry = self.join_attempts.is_multiple_of(ANNOUNCES_PER_WARNING);
         if is_periodic_retry && !silent.is_empty() {
-            tracing::warn!(addresses = ?silent, "no server responds at the join addresses; still trying");
+            tracing::warn!(addresses = ?silent, "no server responds at the join addresses; still trying. One with another cluster key or gossip key does not respond either");
         }
         let foreign_peers = foreign_peers.into_iter().filter(|_| is_periodic_retry);
         for address in silent.into_iter().chain(foreign_peers) {

@@ -2,7 +2,6 @@
 //!
 //! A certificate that peers would reject fails here, naming the file and the setting, instead of in their logs.
 
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,11 +11,9 @@ use parking_lot::Mutex;
 use raft::ServerId;
 use raft::transport::tls::rustls::client::verify_server_name;
 use raft::transport::tls::rustls::pki_types::{CertificateDer, ServerName};
-use raft::transport::tls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use raft::transport::tls::rustls::server::ParsedCertificate;
 use raft::transport::tls::rustls::{self, RootCertStore, ServerConfig};
-use raft::transport::tls::{
-    MutualTls, Revocation, TlsError, crypto_provider, read_certificates, read_key, server_ids,
-};
+use raft::transport::tls::{MutualTls, Revocation, TlsError, read_certificates, read_key, server_ids};
 use ring::digest::{Context, SHA256};
 use tokio::sync::watch;
 
@@ -221,17 +218,10 @@ pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<LoadedCer
         }
         error => setting_error(cert_setting, &error),
     })?;
-    let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider());
-    let clients = if *verify_clients { clients } else { clients.allow_unauthenticated() };
-    let clients = clients.build().map_err(|error| setting_error(ca_setting, &error))?;
-    // TLS 1.2 too, which is all that many proxies offer to an upstream server.
-    let https = ServerConfig::builder_with_provider(crypto_provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| setting_error(cert_setting, &error))?
-        .with_client_cert_verifier(clients)
-        .with_cert_resolver(Arc::clone(&mutual.server.cert_resolver));
+    let https = mutual.for_clients(Arc::clone(&roots), *verify_clients);
+    let https = https.map_err(|error| setting_error(ca_setting, &error))?;
     let expires = chain::expiry(&chain, &bundle);
-    Ok(LoadedCertificates { config, fingerprint, mutual, https: Arc::new(https), expires, chain, roots })
+    Ok(LoadedCertificates { config, fingerprint, mutual, https, expires, chain, roots })
 }
 
 fn setting_error(key: &'static str, error: &dyn std::fmt::Display) -> SettingError {
@@ -240,31 +230,7 @@ fn setting_error(key: &'static str, error: &dyn std::fmt::Display) -> SettingErr
 
 /// Rejects a secret file that is accessible to all local users.
 pub(crate) fn reject_world_accessible(key: &'static str, path: &Path) -> Result<(), SettingError> {
-    match std::fs::metadata(path) {
-        // The mode of a directory, a device or an inherited stream says nothing about who can read the secret.
-        Ok(file) if !file.is_file() && !file.file_type().is_fifo() => Ok(()),
-        Ok(_) if input::is_descriptor(path) && input::is_stream(path) => Ok(()),
-        Ok(file) if file.permissions().mode() & 0o007 == 0o004 && is_mounted_secret(path) => Ok(()),
-        Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(SettingError {
-            key,
-            message: format!(
-                "{0} is accessible to other users; restrict it with: chmod 600 {0}",
-                path.display()
-            ),
-        }),
-        // Reading the file gives the better error.
-        _ => Ok(()),
-    }
-}
-
-/// Returns whether the file is in a Kubernetes Secret volume, which only its pod can see and whose files have mode 0644
-/// by default. The kubelet keeps them in a directory that the link `..data` points to.
-fn is_mounted_secret(path: &Path) -> bool {
-    let Ok(file) = path.canonicalize() else { return false };
-    file.ancestors().skip(1).any(|directory| {
-        let link = directory.with_file_name("..data");
-        link.is_symlink() && link.canonicalize().is_ok_and(|target| target == directory)
-    })
+    input::check_private(path).map_err(|error| setting_error(key, &error))
 }
 
 /// Checks that the certificate identifies this server to peers. The caller puts "the certificate in FILE" before the

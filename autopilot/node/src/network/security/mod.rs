@@ -1,4 +1,4 @@
-//! Certificates, tokens and rate limits. A server without any of them is open to every client.
+//! The cluster key, certificates, tokens and rate limits.
 
 pub mod ca;
 
@@ -6,6 +6,7 @@ pub(crate) mod caller;
 pub(crate) mod capacity;
 pub(crate) mod certificates;
 pub(crate) mod chain;
+pub(crate) mod cluster_key;
 pub(crate) mod limits;
 pub(crate) mod posture;
 pub(crate) mod tokens;
@@ -13,6 +14,7 @@ pub(crate) mod tokens;
 use std::sync::Arc;
 
 use autopilot::Finding;
+use raft::transport::tls::Keyring;
 use tokio::sync::watch::{Receiver, Sender};
 
 use capacity::Capacity;
@@ -22,12 +24,16 @@ use tokens::Tokens;
 pub use tokens::{ANONYMOUS, Hash, Secret};
 
 /// The active security settings of one server.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Security {
     /// Used for HTTP, and for Raft unless it has its own certificates.
     pub(crate) certificates: Option<Arc<Certificates>>,
     /// The Raft-only certificates, from the `[raft]` section of the configuration file.
     pub(crate) raft_certificates: Option<Arc<Certificates>>,
+    /// It has no key if there are certificates. Otherwise a reload may add the first.
+    pub(crate) keyring: Keyring,
+    /// The names besides IP addresses and `localhost` that a request may have as `Host`. `None` allows all.
+    pub(crate) hosts: Option<Vec<String>>,
     tokens: Sender<Arc<Tokens>>,
     pub(crate) limits: Limits,
     pub(crate) capacity: Capacity,
@@ -35,20 +41,24 @@ pub(crate) struct Security {
     pub(crate) reloading: tokio::sync::Mutex<()>,
 }
 
+impl Default for Security {
+    fn default() -> Self {
+        Self::new(Tokens::default(), LimitsConfig::default())
+    }
+}
+
 impl Security {
-    pub(crate) fn new(
-        certificates: Option<Arc<Certificates>>,
-        raft_certificates: Option<Arc<Certificates>>,
-        tokens: Tokens,
-        limits: LimitsConfig,
-    ) -> Self {
-        let limits = Limits::new(limits);
+    /// Returns settings without TLS.
+    pub(crate) fn new(tokens: Tokens, limits: LimitsConfig) -> Self {
         Self {
-            certificates,
-            raft_certificates,
+            certificates: None,
+            raft_certificates: None,
+            keyring: Keyring::without_keys(Vec::new()),
+            hosts: None,
             tokens: Sender::new(Arc::new(tokens)),
-            limits,
-            ..Self::default()
+            limits: Limits::new(limits),
+            capacity: Capacity::default(),
+            reloading: tokio::sync::Mutex::default(),
         }
     }
 

@@ -1,21 +1,25 @@
 //! Tracks a server's security posture, the level at which each security feature is enabled, for comparison across
 //! reloads, restarts and servers.
 //!
-//! The levels of the previous run are in `security.json` in the data directory. A start with lower ones logs a warning.
+//! The levels of the previous run are in `security.json` in the data directory, and a start with lower ones needs `insecure`. A
+//! server without any security has no such file, so a damaged one means that it had some.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
 use autopilot::health::Enforcement;
+use raft::transport::tls::Plaintext;
 use serde::{Deserialize, Serialize};
 
 use super::Security;
 use super::certificates::TlsConfig;
 use super::tokens::Tokens;
 use crate::network::gossip::{Keyring, PlaintextMode};
+use crate::system::files;
 
 /// The file in the data directory that holds the posture of the previous run.
-const FILE: &str = "security.json";
+pub(crate) const FILE: &str = "security.json";
 
 /// Each feature with its key and its name in messages.
 const FEATURES: [(&str, &str); 5] = [
@@ -31,24 +35,27 @@ const FEATURES: [(&str, &str); 5] = [
 pub(crate) struct Posture(BTreeMap<String, Enforcement>);
 
 impl Posture {
-    pub(crate) fn new(tls: Option<&TlsConfig>, raft_tls: bool, tokens: &Tokens, gossip: &Keyring) -> Self {
+    pub(crate) fn new(
+        tls: Option<&TlsConfig>,
+        raft_tls: bool,
+        cluster_key: Option<Plaintext>,
+        tokens: &Tokens,
+        gossip: &Keyring,
+    ) -> Self {
         let level = |on: bool, optional: bool| match (on, optional) {
             (false, _) => Enforcement::Off,
             (true, true) => Enforcement::Optional,
             (true, false) => Enforcement::Required,
         };
-        let tls_level = level(tls.is_some(), tls.is_some_and(|tls| tls.optional));
-        // Tokens count as optional if a caller without one may change the cluster (`operate`) and write every key.
-        let write_all_keys = autopilot_operator::http::Access::new(true, String::new());
-        let anonymous_has_full_access = tokens
-            .anonymous
-            .as_ref()
-            .is_some_and(|permissions| permissions.operate && permissions.allow(&write_all_keys));
+        let tls_level = match cluster_key {
+            Some(plaintext) => level(plaintext != Plaintext::Send, plaintext == Plaintext::Accept),
+            None => level(tls.is_some(), tls.is_some_and(|tls| tls.optional)),
+        };
         let levels = [
             tls_level,
             tls_level.max(level(raft_tls, false)),
             level(tls.is_some_and(|tls| tls.verify_clients), false),
-            level(tokens.is_enabled(), anonymous_has_full_access),
+            level(tokens.is_enabled(), tokens.is_open()),
             level(
                 gossip.plain().is_some_and(|plain| plain != PlaintextMode::Send),
                 gossip.plain() == Some(PlaintextMode::Accept),
@@ -67,6 +74,7 @@ impl Posture {
         Self::new(
             tls.as_ref().map(|tls| &tls.config),
             security.raft_certificates.is_some(),
+            security.keyring.current().plaintext(),
             &security.tokens(),
             gossip,
         )
@@ -92,22 +100,60 @@ impl Posture {
         Some(weaker.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
     }
 
-    /// Stores this posture for the next start, and logs a warning if the stored one was stronger. Blocks.
-    pub(crate) fn record(&self, data_dir: &Path) {
-        let path = data_dir.join(FILE);
-        let stored = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Self>(&json).ok());
-        if let Some(weaker) = stored.as_ref().and_then(|stored| self.weaker_than(stored)) {
-            tracing::warn!(
-                "this server is less secured than in its previous run: {weaker}; check its configuration"
-            );
-        }
-        if stored.as_ref() != Some(self) {
-            let json = serde_json::to_vec(self).expect("a map of texts");
-            if let Err(error) = crate::system::files::replace(&path, &json) {
-                tracing::warn!(%error, "cannot write {}", path.display());
-            }
+    fn requires(&self, key: &str) -> bool {
+        self.0.get(key) == Some(&Enforcement::Required)
+    }
+
+    fn is_off(&self) -> bool {
+        self.0.values().all(|level| *level == Enforcement::Off)
+    }
+
+    /// Describes what a port lacks before other machines may reach it.
+    pub(crate) fn lack(&self, port: Port) -> Option<&'static str> {
+        let knows_clients = self.requires("tokens") || self.requires("verify_clients");
+        match port {
+            Port::Raft => (!self.requires("raft_tls")).then_some("Raft accepts plaintext"),
+            Port::Gossip => (!self.requires("gossip_encryption")).then_some("gossip accepts plaintext"),
+            Port::Http => match (self.requires("tls"), knows_clients) {
+                (true, true) => None,
+                (true, false) => Some("HTTP needs no token"),
+                (false, true) => Some("HTTP accepts plaintext"),
+                (false, false) => Some("HTTP accepts plaintext and needs no token"),
+            },
         }
     }
+
+    /// Describes what is weaker than in the previous run. Blocks.
+    pub(crate) fn weaker_than_recorded(&self, data_dir: &Path) -> Option<String> {
+        match std::fs::read(data_dir.join(FILE)).map(|json| serde_json::from_slice::<Self>(&json)) {
+            Ok(Ok(recorded)) => self.weaker_than(&recorded),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            _ => self.is_off().then(|| format!("nothing is enabled, and {FILE} cannot be read")),
+        }
+    }
+
+    /// Stores this posture for the next start. A full disk must not stop a server, so a failure is only logged. Blocks.
+    pub(crate) fn record(&self, data_dir: &Path) {
+        let path = data_dir.join(FILE);
+        let json = serde_json::to_vec(self).expect("a map of texts");
+        let recorded = if self.is_off() {
+            files::remove(&path)
+        } else if std::fs::read(&path).is_ok_and(|stored| stored == json) {
+            Ok(())
+        } else {
+            files::replace(&path, &json)
+        };
+        if let Err(error) = recorded {
+            tracing::warn!(%error, "cannot write {}", path.display());
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Port {
+    Raft,
+    Gossip,
+    Http,
 }
 
 #[cfg(test)]
@@ -118,7 +164,7 @@ mod tests {
     #[test]
     fn partly_migrated_gossip_encryption_cannot_be_dropped() {
         let key = Key::parse(&format!("{}=", "A".repeat(43))).expect("32 zero bytes");
-        let posture = |gossip: &Keyring| Posture::new(None, false, &Tokens::default(), gossip);
+        let posture = |gossip: &Keyring| Posture::new(None, false, None, &Tokens::default(), gossip);
         let with = |mode| posture(&Keyring::new(vec![key.clone()], mode).expect("one key"));
         let (accepting, required) = (with(PlaintextMode::Accept), with(PlaintextMode::Refuse));
         for weaker in [posture(&Keyring::default()), with(PlaintextMode::Send)] {

@@ -161,6 +161,14 @@ impl Tokens {
         !self.known.is_empty() || self.anonymous.is_some()
     }
 
+    /// Returns whether a caller without a token may change the cluster and write every key.
+    pub(crate) fn is_open(&self) -> bool {
+        match &self.anonymous {
+            Some(anonymous) => anonymous.operate && anonymous.allow(&Access::new(true, String::new())),
+            None => self.known.is_empty(),
+        }
+    }
+
     /// Authenticates a token in constant time, by comparing its hash in full with every known hash.
     pub(crate) fn authenticate(&self, presented: Option<&Secret>) -> Authentication {
         if !self.is_enabled() {

@@ -12,8 +12,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use autopilot_operator::http::{Access, ApiError, Call, NOT_APPLIED, Permission, Reply};
-use axum::http::{HeaderMap, StatusCode};
+use autopilot_operator::http::{Access, ApiError, Call, NOT_APPLIED, Permission, Reply, is_rebinding_safe};
+use axum::http::{HeaderMap, StatusCode, header};
 
 use crate::network::headers::{CLIENT, CLUSTER, HOPS, SERVER_TOKEN};
 use crate::network::security::Security;
@@ -125,6 +125,24 @@ pub(super) async fn if_permitted<F: Future<Output = Result<Reply, ApiError>>>(
 /// Uses Consul's wording, which clients recognize.
 fn denied(reason: &str) -> ApiError {
     ApiError::Forbidden(format!("Permission denied: {reason}"))
+}
+
+/// Refuses a request that a browser may have sent for another site, whose name now resolves to this machine.
+pub(super) fn refuse_foreign_host(security: &Security, headers: &HeaderMap) -> Option<Reply> {
+    let names = security.hosts.as_ref()?;
+    let host = headers.get(header::HOST)?.to_str().unwrap_or("?");
+    if is_rebinding_safe(host) || !security.tokens().is_open() {
+        return None;
+    }
+    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    if names.iter().any(|allowed| allowed.eq_ignore_ascii_case(name)) {
+        return None;
+    }
+    let text = format!(
+        "Permission denied: this server has no tokens, so it does not serve the host {name:?}; use its IP address or \
+         localhost, or add a name of your own to its setting http_names"
+    );
+    Some(Reply::new(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", text))
 }
 
 /// Counts a client's request, and returns a rejection if it exceeds the limit.

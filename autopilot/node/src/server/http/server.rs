@@ -25,6 +25,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Sleep;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -49,6 +50,9 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const LINGER: Duration = Duration::from_millis(100);
 /// How long the last responses may take to be sent.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a request may go on once plaintext is refused.
+const LAST_PLAINTEXT_REQUEST: Duration = Duration::from_secs(10);
 
 /// The stages in which a port stops serving.
 #[derive(Clone, Default)]
@@ -123,7 +127,7 @@ async fn handle_connection(
     let connected = security.limits.connected(from, Instant::now());
     let accepted = tokio::select! {
         // Boxed, or every connection would keep the room for a TLS handshake.
-        accepted = Box::pin(accept::open(stream, from, security.certificates.as_deref())) => accepted,
+        accepted = Box::pin(accept::open(stream, from, &security)) => accepted,
         () = stop.lingered.cancelled() => Err(io::ErrorKind::Interrupted.into()),
         () = async { slot.connection.evicted.cancelled().await; slot.connection.stalled().await } => {
             Err(io::ErrorKind::TimedOut.into())
@@ -131,16 +135,36 @@ async fn handle_connection(
     };
     let on_full = || security.capacity.record_refusal(Limit::Connections, from);
     match accepted {
-        Ok(Accepted::Ready(stream, remote)) => {
+        Ok(Accepted::Ready(stream, remote, revocation)) => {
+            let is_plaintext = matches!(stream, Either::Left(_));
             let refuse = |request: &mut Request<Incoming>| {
                 request.extensions_mut().insert(remote);
-                // A rate-limited probe would take a healthy server out of service.
+                // A refused probe would take a healthy server out of service.
                 if !connected.is_over_limit && ["/livez", "/readyz"].contains(&request.uri().path()) {
                     return None;
                 }
+                if is_plaintext
+                    && let Some(refusal) = access::refuse_foreign_host(&security, request.headers())
+                {
+                    return Some(refusal);
+                }
                 access::rate_limit(&security, remote, request.headers(), connected.is_over_limit)
             };
-            serve_connection(stream, router, refuse, on_full, slot, stop).await;
+            let connection = Arc::clone(&slot.connection);
+            let revoked = async {
+                revocation?.await;
+                // The request in progress was accepted, and may be the reload that has caused this.
+                if is_plaintext {
+                    connection.evicted.cancel();
+                    Box::pin(tokio::time::sleep(LAST_PLAINTEXT_REQUEST)).await;
+                }
+                Some(())
+            };
+            tokio::select! {
+                biased;
+                Some(()) = revoked => {}
+                () = serve_connection(stream, router, refuse, on_full, slot, stop) => {}
+            }
         }
         Ok(Accepted::TlsRequired(stream)) => {
             serve_connection(stream, router, |_| Some(https_required_response()), on_full, slot, stop).await;

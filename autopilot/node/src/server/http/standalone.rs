@@ -1,14 +1,16 @@
 //! The HTTP server without a Raft server behind it.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use autopilot_operator::http::{self, ApiError, Call, Endpoint, Gateway, Reply};
+use axum::Router;
 use tokio::net::TcpListener;
 
 use super::access::if_permitted;
 use super::unsupported;
-use crate::config::{ApiArgs, ConfigError};
+use crate::config::{ApiArgs, ConfigError, SecurityConfig};
 use crate::network::security::Security;
 use crate::network::security::certificates::Certificates;
 
@@ -22,6 +24,7 @@ const UNSUPPORTED: ApiError = ApiError::NotImplemented(
 #[derive(Debug)]
 pub struct ApiServer {
     args: ApiArgs,
+    started: SecurityConfig,
     security: Arc<Security>,
 }
 
@@ -32,15 +35,25 @@ impl ApiServer {
     /// A file is unreadable or a setting is invalid.
     pub fn new(args: ApiArgs) -> Result<Self, ConfigError> {
         let config = args.load()?;
-        let certificates = config.tls.map(|tls| Certificates::load(tls, None)).transpose()?;
-        Ok(Self { args, security: Arc::new(Security::new(certificates, None, config.tokens, config.limits)) })
+        let mut security = config.without_tls();
+        security.certificates = config.tls.clone().map(|tls| Certificates::load(tls, None)).transpose()?;
+        Ok(Self { args, started: config, security: Arc::new(security) })
     }
 
-    /// Returns whether clients need both TLS and a token.
+    /// Checks an address before a listener is bound to it.
+    ///
+    /// # Errors
+    /// It is not loopback, clients need no TLS or no credentials, and `insecure` is not set.
+    pub fn check_address(&self, address: SocketAddr) -> Result<(), ConfigError> {
+        self.started.check_http_address(address)
+    }
+
+    /// Returns a server for a second port, without TLS and tokens. It keeps `insecure` and `http_names`.
     #[must_use]
-    pub fn is_secured(&self) -> bool {
-        let tls = self.security.certificates.as_ref().is_some_and(|it| !it.current().config.optional);
-        tls && self.security.tokens().is_enabled()
+    pub fn without_authentication(&self) -> Self {
+        let SecurityConfig { insecure, http_names, .. } = self.started.clone();
+        let started = SecurityConfig { insecure, http_names, ..SecurityConfig::default() };
+        Self { args: ApiArgs::default(), security: Arc::new(started.without_tls()), started }
     }
 
     /// Reads the files again, and applies changed certificates, tokens and limits. Blocks.
@@ -53,7 +66,10 @@ impl ApiServer {
         let security = &self.security;
         let needs_restart =
             |key| Err(ConfigError::Value { key, message: "this change needs a restart".to_owned() });
-        if security.tokens().is_enabled() && !config.tokens.is_enabled() {
+        let tokens = security.tokens();
+        if (tokens.is_enabled() && !config.tokens.is_enabled())
+            || (!tokens.is_open() && config.tokens.is_open())
+        {
             return needs_restart("token");
         }
         match (&security.certificates, config.tls) {
@@ -77,6 +93,11 @@ impl ApiServer {
         let router = http::router(endpoints, &gateway)
             .merge(autopilot_operator::web_ui())
             .fallback(async || UNSUPPORTED);
+        self.serve_router(listener, router)
+    }
+
+    /// Like [`ApiServer::serve`], for routes that need no token.
+    pub fn serve_router(&self, listener: TcpListener, router: Router) -> impl Future<Output = ()> + use<> {
         super::server::serve(listener, router, Arc::clone(&self.security), super::server::Stop::default())
     }
 }

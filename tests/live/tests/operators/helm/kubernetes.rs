@@ -17,7 +17,28 @@ use crate::operators::{expect_failure, expect_success};
 
 pub(super) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../autopilot/agent/package/helm");
 pub(super) const IMAGE: &str = "--set=image.repository=autopilot";
-pub(super) const SECURED: &str = "--set=tls.secretName=tls,gossip.secretName=gossip,tokens.secretName=tokens";
+/// The fewest values with which the chart renders.
+pub(super) const OPEN: &str = "--set=image.repository=autopilot,insecure=true";
+
+/// How a release is secured.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Security {
+    Open,
+    ClusterKey,
+    Certificates,
+}
+
+impl Security {
+    pub(super) const fn values(self) -> &'static str {
+        match self {
+            Self::Open => OPEN,
+            Self::ClusterKey => "--set=clusterKey.secretName=key,tokens.secretName=tokens",
+            Self::Certificates => {
+                "--set=tls.secretName=tls,gossip.secretName=gossip,tokens.secretName=tokens"
+            }
+        }
+    }
+}
 /// As in the other tests, autopilot acts sooner than by default, and a slow server does not count as failed.
 pub(super) const TEST_TIMING: &str = "--set=extraArgs={--autopilot-server-stabilization-time=2s,\
     --autopilot-reconcile-interval=1s,--autopilot-last-contact-threshold=2s,--raft-election-timeout=2s,\
@@ -177,8 +198,11 @@ impl Kubernetes {
         self.kubectl(&["apply", "--dry-run=server", "--warnings-as-errors", "--filename=manifests.yaml"])
     }
 
-    /// Creates the Secrets that [`SECURED`] names, and returns an operator's access.
-    pub(super) fn create_secrets(&self, pods: &[String]) -> Access {
+    /// Creates the Secrets that [`Security::values`] names, and returns an operator's access.
+    pub(super) fn create_secrets(&self, pods: &[String], security: Security) -> Access {
+        if security == Security::Open {
+            return Access::default();
+        }
         let root = self.dir.path();
         for (ordinal, address) in pods.iter().enumerate() {
             expect_success(&tool(
@@ -192,11 +216,17 @@ impl Kubernetes {
         let entry =
             expect_success(&tool(root, binary(), &["token", "new", "ops", "--write", "", "--operate"]));
         fs::write(root.join("tokens.toml"), entry).expect("a file");
-        for (name, source) in [("tls", "tls"), ("gossip", "keys"), ("tokens", "tokens.toml")] {
+        fs::create_dir(root.join("key")).expect("a directory");
+        expect_success(&tool(root, binary(), &["key", "new", "key/cluster.key"]));
+        let certificate = expect_success(&tool(root, binary(), &["key", "cert", "key/cluster.key"]));
+        fs::write(root.join("key/ca.pem"), certificate).expect("a file");
+        for (name, source) in [("key", "key"), ("tls", "tls"), ("gossip", "keys"), ("tokens", "tokens.toml")]
+        {
             expect_success(&self.kubectl(&["create", "secret", "generic", name, "--from-file", source]));
         }
         let token = fs::read_to_string(root.join("ops.token")).expect("a token").trim().to_owned();
-        Access { ca: Some(root.join("tls/ca.pem")), token: Some(token), headers: Vec::new() }
+        let ca = if security == Security::ClusterKey { "key/ca.pem" } else { "tls/ca.pem" };
+        Access { ca: Some(root.join(ca)), token: Some(token), headers: Vec::new() }
     }
 
     /// Writes a Secret in the kubelet's layout: each file is a link through `..data` into a versioned directory.

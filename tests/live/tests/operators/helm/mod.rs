@@ -13,7 +13,7 @@ use live_tests::wait_for;
 use serde_json::json;
 use tempfile::TempDir;
 
-use self::kubernetes::{CHART, IMAGE, Kubernetes, NAME, tool};
+use self::kubernetes::{CHART, Kubernetes, NAME, OPEN, Security, tool};
 use self::release::Release;
 use super::{expect_failure, expect_success};
 
@@ -58,7 +58,7 @@ fn all_options(dir: &Path) -> &'static str {
 fn chart_passes_lint_and_refuses_unsafe_values() {
     let dir = TempDir::new().expect("a temporary directory");
     let helm = |args: &[&str]| tool(dir.path(), "helm", args);
-    for values in [IMAGE, all_options(dir.path())] {
+    for values in [OPEN, all_options(dir.path())] {
         expect_success(&helm(&["lint", "--strict", CHART, values]));
     }
     let chart = expect_success(&helm(&["show", "chart", CHART]));
@@ -76,12 +76,20 @@ fn chart_passes_lint_and_refuses_unsafe_values() {
         ("minQuorum=5", "must not exceed replicas"),
         ("replicas=4,maxUnavailable=2", "less than half"),
         ("tokens.secretName=tokens", "requires tls.secretName"),
+        ("insecure=false", "set insecure=true"),
+        ("insecure=false,clusterKey.secretName=key", "clients need no token"),
+        ("insecure=false,tls.secretName=tls,tokens.secretName=tokens", "gossip is unencrypted"),
+        (
+            "insecure=false,clusterKey.secretName=key,clusterKey.plain=accept,tokens.secretName=t",
+            "accept plaintext",
+        ),
+        ("clusterKey.secretName=key,tls.secretName=tls", "either a cluster key or certificates"),
         ("service.type=LoadBalancer", "requires tokens.secretName"),
         ("extraArgs={--bootstrap-expect=1}", "the chart sets it"),
         ("extraArgs={-node-id,n1}", "the chart sets it"),
         ("extraArgs={--tls-verify-clients}", "no client certificate"),
     ] {
-        let error = expect_failure(&helm(&["template", NAME, CHART, IMAGE, "--set", value]));
+        let error = expect_failure(&helm(&["template", NAME, CHART, OPEN, "--set", value]));
         assert!(error.contains(reason), "{value}: {error}");
     }
     let rendered = expect_success(&helm(&["template", "test", CHART, all_options(dir.path())]));
@@ -96,13 +104,13 @@ fn chart_passes_lint_and_refuses_unsafe_values() {
     ] {
         assert!(rendered.contains(line), "{line}: {rendered}");
     }
-    let rendered = expect_success(&helm(&["template", NAME, CHART, IMAGE, "--set=user=null"]));
+    let rendered = expect_success(&helm(&["template", NAME, CHART, OPEN, "--set=user=null"]));
     assert!(
         rendered.contains("type: OnDelete")
             && !rendered.contains("runAsUser")
             && !rendered.contains("fsGroup:")
     );
-    let error = expect_failure(&helm(&["template", &"a".repeat(43), CHART, IMAGE]));
+    let error = expect_failure(&helm(&["template", &"a".repeat(43), CHART, OPEN]));
     assert!(error.contains("at most 52"), "{error}");
 }
 
@@ -110,7 +118,7 @@ fn chart_passes_lint_and_refuses_unsafe_values() {
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
 fn api_server_validates_the_manifests() {
     let kubernetes = Kubernetes::start();
-    for values in [IMAGE, all_options(kubernetes.dir.path())] {
+    for values in [OPEN, all_options(kubernetes.dir.path())] {
         let manifests = kubernetes.helm(&["template", "test", CHART, values]);
         let accepted = expect_success(&kubernetes.dry_run(&manifests));
         assert_eq!(accepted.matches("created (server dry run)").count(), 5, "{accepted}");
@@ -125,9 +133,19 @@ fn api_server_validates_the_manifests() {
 
 #[test]
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
+fn release_with_certificates_serves() {
+    let kubernetes = Kubernetes::start();
+    let mut release = Release::install(&kubernetes, "store", 9, Security::Certificates);
+    release.start(0..3);
+    release.wait_until_stable();
+    release.write();
+}
+
+#[test]
+#[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
 fn secured_release_scales_without_losing_quorum() {
     let kubernetes = Kubernetes::start();
-    let mut release = Release::install(&kubernetes, "store", 0, true);
+    let mut release = Release::install(&kubernetes, "store", 0, Security::ClusterKey);
     release.start(0..3);
     release.wait_until_stable();
     release.write();
@@ -159,7 +177,7 @@ fn secured_release_scales_without_losing_quorum() {
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
 fn scale_up_during_outage_forms_no_second_cluster() {
     let kubernetes = Kubernetes::start();
-    let mut release = Release::install(&kubernetes, "store", 1, false);
+    let mut release = Release::install(&kubernetes, "store", 1, Security::Open);
     release.start(0..3);
     release.wait_until_stable();
     release.write();
@@ -186,13 +204,13 @@ fn scale_up_during_outage_forms_no_second_cluster() {
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
 fn reused_address_does_not_merge_releases() {
     let kubernetes = Kubernetes::start();
-    let mut production = Release::install(&kubernetes, "store", 2, false);
+    let mut production = Release::install(&kubernetes, "store", 2, Security::Open);
     production.start(0..3);
     production.wait_until_stable();
     production.write();
 
     // The new pod has both the name and the address of the stopped one, and waits alone for a while.
-    let mut staging = Release::install(&kubernetes, "staging", 3, false);
+    let mut staging = Release::install(&kubernetes, "staging", 3, Security::Open);
     production.pods.remove(&2);
     std::mem::swap(&mut production.addresses[2], &mut staging.addresses[2]);
     staging.start(2..3);

@@ -10,7 +10,7 @@ use live_tests::http::{Access, Response, request_with};
 use live_tests::wait_for;
 use serde_json::Value;
 
-use super::kubernetes::{CHART, IMAGE, Kubernetes, NAME, Process, SECURED, TEST_TIMING, items, named, text};
+use super::kubernetes::{CHART, IMAGE, Kubernetes, NAME, Process, Security, TEST_TIMING, items, named, text};
 use crate::operators::expect_success;
 
 /// An installed Helm release whose pods are processes.
@@ -29,22 +29,21 @@ pub(super) struct Release<'a> {
 
 impl<'a> Release<'a> {
     /// Installs the chart, and starts no pod. Pods use fixed ports, so each test needs its own `subnet`, 0 to 9.
-    /// `secured` enables TLS, gossip encryption and tokens.
     pub(super) fn install(
         kubernetes: &'a Kubernetes,
         namespace: &'static str,
         subnet: u32,
-        secured: bool,
+        security: Security,
     ) -> Self {
         let network = 100 + std::process::id() % 100;
         let addresses: Vec<String> =
             (1..=6).map(|host| format!("127.0.{network}.{}", subnet * 10 + host)).collect();
-        let access = if secured { kubernetes.create_secrets(&addresses) } else { Access::default() };
+        let access = kubernetes.create_secrets(&addresses, security);
         let mut install =
             vec!["install", NAME, CHART, IMAGE, TEST_TIMING, "--create-namespace", "--namespace", namespace];
-        install.extend(secured.then_some(SECURED));
+        install.push(security.values());
         let notes = kubernetes.helm(&install);
-        assert_eq!(notes.contains("WARNING"), !secured, "{notes}");
+        assert_eq!(notes.contains("WARNING"), security == Security::Open, "{notes}");
         let template = kubernetes.get(namespace, "statefulset", NAME)["spec"]["template"].clone();
         Self { namespace, pods: BTreeMap::new(), addresses, template, access, written: 0, kubernetes }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use live_tests::wait_for;
 use serde_json::{Value, json};
 
-use super::kubernetes::{CHART, IMAGE, Kubernetes, NAME, tool};
+use super::kubernetes::{CHART, Kubernetes, NAME, OPEN, tool};
 use crate::operators::{expect_failure, expect_success};
 
 fn add_node_and_volume(kubernetes: &Kubernetes, name: &str) {
@@ -64,7 +64,7 @@ fn drain_and_upgrade_keep_quorum() {
     let mut kubernetes = Kubernetes::start();
     kubernetes.start_controllers();
     ["a", "b", "c"].iter().for_each(|name| add_node_and_volume(&kubernetes, name));
-    kubernetes.helm(&["install", NAME, CHART, IMAGE]);
+    kubernetes.helm(&["install", NAME, CHART, OPEN]);
     let nodes = [0, 1, 2].map(|ordinal| run_pod(&kubernetes, ordinal));
     assert_eq!(BTreeSet::from(nodes.clone()).len(), 3, "{nodes:?}");
 

@@ -50,7 +50,7 @@ async fn download(
     };
     let (SecurityConfig { tokens, limits, .. }, directory) =
         (SecurityConfig::default(), tempfile::tempdir()?);
-    let peers = PeerClient::new(Arc::new(Security::new(None, None, tokens, limits)), Arc::default());
+    let peers = PeerClient::new(Arc::new(Security::new(tokens, limits)), Arc::default());
     let store = async |_, state: StateReader| {
         Ok(crate::system::files::unblock(|| io::BufReader::new(state).bytes().collect()).await?)
     };

@@ -46,7 +46,7 @@ fn tokens() -> Tokens {
 }
 
 fn security(tokens: Tokens) -> Security {
-    Security::new(None, None, tokens, LimitsConfig::default())
+    Security::new(tokens, LimitsConfig::default())
 }
 
 fn call(remote: Remote, query: &str, headers: Headers<'_>) -> Call {
@@ -170,8 +170,7 @@ fn only_servers_are_exempt_from_limits() {
 
 #[test]
 fn client_over_its_rate_is_told_when_to_retry() {
-    let security =
-        Security::new(None, None, tokens(), LimitsConfig { requests_per_second: 2, connections: 0 });
+    let security = Security::new(tokens(), LimitsConfig { requests_per_second: 2, connections: 0 });
     let request = || rate_limit(&security, PLAIN, &HeaderMap::new(), false);
     assert!(request().is_none());
     let reply = (0..1000).find_map(|_| request()).expect("a refusal");
