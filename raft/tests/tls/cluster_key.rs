@@ -172,7 +172,8 @@ async fn insecure_does_not_weaken_a_key() {
     Endpoint::plain("plain").await.send_expecting_failure(&member.peer).await;
 }
 
-/// Servers of different releases, and the certificates that clients have stored, depend on these values.
+/// Servers of different releases, and the certificates that clients have stored, depend on these values. They were computed
+/// with another implementation of HKDF and P-256.
 #[test]
 fn derivation_never_changes() {
     let key: ClusterKey = ONES.parse().unwrap();
@@ -192,7 +193,7 @@ fn file_holds_only_whole_keys_and_errors_do_not_repeat_them() {
         ClusterKey::read_all(&file).map_err(|error| error.to_string())
     };
     let other = key();
-    let both = read(&format!("\u{feff}{ONES}\r\n\r\n {}\r\n", other.reveal()));
+    let both = read(&format!("\u{feff}{ONES}\r\n\r\n# next\r\n {}\r\n", other.reveal()));
     assert_eq!(both, Ok(vec![ONES.parse().unwrap(), other]));
     for invalid in ["correct horse battery staple", "c2hvcnQgc2VjcmV0", &ONES[4..]] {
         let error = read(&format!("{ONES}\n{invalid}")).unwrap_err();

@@ -25,6 +25,8 @@ FLAGS = [
     "--autopilot-update-interval=300ms",
     "--autopilot-reconcile-interval=500ms",
     "--autopilot-cleanup-dead-servers=false",
+    # The default, which 0.1.6 does not share.
+    "--raft-lease-reads=false",
 ]
 
 

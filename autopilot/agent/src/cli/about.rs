@@ -1,11 +1,12 @@
 //! The `version`, `info` and `validate` subcommands.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-use autopilot_node::Setup;
-use clap::Args;
-use clap::builder::FalseyValueParser;
+use autopilot_node::config::{ConfigError, redact_usage_error};
+use autopilot_node::process;
+use clap::{Args, Command, FromArgMatches};
 use serde::Deserialize;
 
 use super::render::{json, sanitize};
@@ -52,15 +53,21 @@ pub(crate) struct ValidateArgs {
     /// Print only errors and warnings
     #[arg(long)]
     quiet: bool,
-    /// Check the file as for agent --insecure
-    #[arg(long, env = "AUTOPILOT_AGENT_INSECURE", value_parser = FalseyValueParser::new(), hide_env_values = true)]
-    insecure: bool,
+    /// The flags with which the agent is started, such as --bind
+    #[arg(last = true, value_name = "AGENT FLAGS")]
+    flags: Vec<OsString>,
 }
 
 /// Performs every check that startup does before it opens a port or a directory.
 pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, CommandError> {
-    let setup = Setup::from_file(&args.file)?;
-    let setup = if args.insecure { setup.insecure() } else { setup };
+    let mut config = OsString::from("--config=");
+    config.push(&args.file);
+    let mut agent = process::with_environment(process::Args::augment_args(Command::new("agent")));
+    let words = ["agent".into(), config].into_iter().chain(args.flags.iter().cloned());
+    let words = process::go_flags(words, &mut agent.clone());
+    let parsed =
+        agent.try_get_matches_from_mut(words).and_then(|matches| process::Args::from_arg_matches(&matches));
+    let setup = parsed.map_err(|error| ConfigError::from(redact_usage_error(error)))?.setup()?;
     let mut notes: Vec<_> = setup.warnings().iter().map(|warning| format!("Warning: {warning}")).collect();
     if !setup.check_security()? && !args.quiet {
         notes.push(
@@ -98,7 +105,7 @@ mod tests {
         let data = dir.path().join("data");
         let check = |text: String| {
             std::fs::write(&file, text).expect("write succeeds");
-            validate(&ValidateArgs { file: file.clone(), quiet: false, insecure: false })
+            validate(&ValidateArgs { file: file.clone(), quiet: false, flags: Vec::new() })
         };
         let valid = check(format!("data_dir = {data:?}\nbootstrap_expect = 3"));
         assert_eq!(valid.expect("valid input"), Outcome::line("Configuration is valid!"));
@@ -121,7 +128,8 @@ mod tests {
         write(&path("old-key.pem"), &key.serialize_pem()).expect("write succeeds");
         let check = |text: String| {
             std::fs::write(path("agent.toml"), text).expect("write succeeds");
-            let result = validate(&ValidateArgs { file: path("agent.toml"), quiet: false, insecure: false });
+            let result =
+                validate(&ValidateArgs { file: path("agent.toml"), quiet: false, flags: Vec::new() });
             result.map(|outcome| outcome.stderr).map_err(|error| error.to_string())
         };
         for (section, prefix) in [("tls", ""), ("raft", "tls_")] {

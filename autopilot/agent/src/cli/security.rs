@@ -16,7 +16,7 @@ use super::render::sanitize;
 pub(crate) enum KeyCommand {
     /// Create the key that all servers of a cluster share
     New {
-        /// The file to write
+        /// The file to write, or - for standard output
         #[arg(value_name = "FILE", default_value = "cluster.key")]
         file: PathBuf,
     },
@@ -102,6 +102,9 @@ pub(crate) fn key(command: &KeyCommand) -> Result<Outcome, CommandError> {
     match command {
         KeyCommand::New { file } => {
             let key = ClusterKey::generate().map_err(|_| CommandError::NoRandom)?;
+            if file == Path::new("-") {
+                return Ok(Outcome::line(key.reveal()));
+            }
             write(file, &format!("{}\n", key.reveal()))?;
             Ok(Outcome::text(format!(
                 "Created the cluster key {} in {}\nCopy it to every server, and name it in cluster_key_file. Clients never get \

@@ -44,15 +44,14 @@ async fn three_servers_form_a_cluster_and_serve_requests() {
 /// Checks the consistency headers of reads, including those that a follower forwards to the leader.
 async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
     for (agent, query, consistency, read_by) in [
-        (leader, "", "leader", "lease"),
-        (follower, "", "leader", "lease"),
-        (follower, "?recurse", "leader", "lease"),
-        (leader, "?index=1", "leader", "lease"),
+        (leader, "", "leader", "read-index"),
+        (follower, "", "leader", "read-index"),
+        (follower, "?recurse", "leader", "read-index"),
+        (leader, "?index=1", "leader", "read-index"),
         (leader, "?consistent", "consistent", "read-index"),
         (follower, "?consistent", "consistent", "read-index"),
         (follower, "?stale", "stale", "local"),
     ] {
-        // Retry: the lease begins only with the first acknowledged heartbeat, and a stall of the test machine ends it.
         let path = format!("/v1/kv/a/b{query}");
         let response = wait_for(agent, &path, |response| {
             response.headers.get("x-autopilot-read-by").is_some_and(|value| value == read_by)

@@ -77,9 +77,12 @@ async fn server_without_the_state_fails_stale_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_serves_a_large_read_itself() {
-    let cluster = Cluster::start(3).await;
+    // With a lease, the leader's responses can be told from the follower's.
+    let cluster = Cluster::start_with(3, |config| config.raft.lease_reads = true).await;
     let (leader, follower) = (&cluster[0], &cluster[1]);
     call(leader, "PUT", "/v1/kv/large", vec![b'v'; 100_000]).await.assert_status(StatusCode::OK);
+    call(leader, "PUT", "/v1/kv/small", "v").await.assert_status(StatusCode::OK);
+    wait_for(follower, "/v1/kv/small", |it| it.headers["x-autopilot-read-by"] == "lease").await;
     for path in ["/v1/kv/large?raw", "/v1/kv/?recurse"] {
         let own = wait_for(follower, path, |it| it.headers["x-autopilot-read-by"] == "read-index").await;
         let leaders = call_ok(leader, "GET", path).await;

@@ -6,7 +6,11 @@ use super::fixtures::{Cluster, quick_elections};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reload_applies_only_reloadable_settings() {
-    let cluster = Cluster::start_with(1, quick_elections).await;
+    let cluster = Cluster::start_with(1, |config| {
+        quick_elections(config);
+        config.raft.lease_reads = true;
+    })
+    .await;
     let agent = &cluster[0];
     let initial = agent.node().config();
     let mut updated = initial.clone();

@@ -56,18 +56,33 @@ impl ServerConfig {
         (!open.is_empty()).then(|| open.join("; "))
     }
 
-    /// Checks that the security settings fit together, and protect every port that other machines can reach.
-    pub(crate) fn check_exposure(&self) -> Result<(), ConfigError> {
-        let SecurityConfig { cluster_key, tls, insecure, .. } = &self.security;
+    /// Returns a warning if `insecure` is set although every port is protected.
+    pub(crate) fn needless_insecure(&self) -> Option<String> {
+        let posture = self.posture();
+        let is_secured =
+            [Port::Raft, Port::Gossip, Port::Http].iter().all(|port| posture.lack(*port).is_none());
+        let text = "insecure is set, but this server is secured; remove it, so that a start without these settings is refused";
+        (is_secured && self.security.insecure).then(|| text.to_owned())
+    }
+
+    pub(crate) fn check_one_source_of_tls(&self) -> Result<(), ConfigError> {
+        let SecurityConfig { cluster_key, tls, .. } = &self.security;
         if cluster_key.is_some() && (tls.is_some() || self.base.raft_tls.files().is_some()) {
             let message =
                 "conflicts with the certificates in [tls] or [raft]; use either a cluster key or a CA";
             return Err(ConfigError::Value { key: "cluster_key_file", message: message.to_owned() });
         }
-        let Some(open) = self.exposure().filter(|_| !insecure) else { return Ok(()) };
+        Ok(())
+    }
+
+    /// Checks that the security settings fit together, and protect every port that other machines can reach.
+    pub(crate) fn check_exposure(&self) -> Result<(), ConfigError> {
+        self.check_one_source_of_tls()?;
+        let Some(open) = self.exposure().filter(|_| !self.security.insecure) else { return Ok(()) };
         let message = format!(
-            "this server would be open to other machines: {open}. For a new cluster, give every server a cluster key \
-             (autopilot key new, --cluster-key-file) and a token (autopilot token new). To keep a cluster open on a \
+            "this server would be open to other machines: {open}. To join a secured cluster, give it the other servers' \
+             settings. For a new cluster, give every server a cluster key (autopilot key new, --cluster-key-file) and a \
+             token (autopilot token new). To keep a cluster open on a \
              trusted network, or until it is secured, set {SAY_INSECURE}"
         );
         Err(ConfigError::Value { key: "bind", message })

@@ -104,7 +104,8 @@ impl Setup {
     /// Describes the settings that are valid, but unlikely to do what was meant. A server logs them when it starts.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        self.resolve().warnings()
+        let settings = self.resolve();
+        settings.warnings().into_iter().chain(settings.needless_insecure()).collect()
     }
 
     /// Runs the startup checks on open ports, tokens and certificates. Returns `false` if the certificate could not be checked

@@ -11,7 +11,6 @@ use raft::transport::tls::{KeyError, Keyring, MutualTls};
 use super::error::StartError;
 use crate::config::application::Application;
 use crate::config::{ConfigError, ServerConfig};
-use crate::maintenance::recovery::detach;
 use crate::network::discovery::Discovery;
 use crate::network::security::Security;
 use crate::network::security::certificates::{Certificates, LOCALHOST, SERVER_NAME};
@@ -34,9 +33,6 @@ pub(super) fn open(
             owner,
             own: application.name.clone(),
         });
-    }
-    if !detach::is_requested(&config.data_dir) {
-        settings.check_previous_run()?;
     }
     let id = match (&config.node_id, directory.server_id()) {
         (Some(configured), _) => ServerId::from(configured.as_str()),

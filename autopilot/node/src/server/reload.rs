@@ -172,17 +172,22 @@ fn check_security(
             "a reload never weakens security, and in the new settings {weaker}; if that is intended, restart the server with insecure. To revoke the last token, replace it with a new one"
         )));
     }
-    // These settings must also be good for the next start.
-    settings.check_exposure().map_err(refused)?;
-    let has_key = monitor.security.keyring.current().plaintext().is_some();
-    match security.cluster_key {
+    settings.check_one_source_of_tls().map_err(refused)?;
+    if let Err(error) = settings.check_exposure() {
+        tracing::warn!("a start with these settings would be refused: {error}");
+    }
+    let running = monitor.security.keyring.current();
+    match &security.cluster_key {
         Some(_) if monitor.security.all_certificates().next().is_some() => {
             return Err(refused(
                 "a change from certificates to a cluster key needs a restart of all servers",
             ));
         }
+        Some(key) if monitor.has_peers() => key.check_step_from(&running).map_err(refused)?,
         // Its peers may already use the key.
-        None if has_key => return Err(refused("removing cluster_key_file needs a restart")),
+        None if running.plaintext().is_some() => {
+            return Err(refused("removing cluster_key_file needs a restart"));
+        }
         _ => {}
     }
     // Newly configured TLS takes effect only at a restart. Until then, no certificate authenticates this server.

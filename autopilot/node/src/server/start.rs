@@ -124,7 +124,12 @@ async fn start_with(
     open: Open,
 ) -> Result<(Server, TcpListener, AnyState), StartError> {
     spec.setup.config.validate()?;
-    spec.setup.resolve().check_exposure()?;
+    let settings = spec.setup.resolve();
+    // This comes first, because a server that has lost its settings must not be advised to stay open.
+    if !detach::is_requested(&settings.base.data_dir) {
+        settings.check_previous_run()?;
+    }
+    settings.check_exposure()?;
     spec.setup.config.join = spec.setup.config.targets()?;
     let runtimes = Runtimes::start().map_err(StartError::Threads)?;
     let mut application = spec.application.clone();
@@ -160,7 +165,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let settings = setup.resolve();
     let layers = setup.layers();
     let ledger_arrival = Arc::default();
-    settings.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    setup.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     if let Some(open) = settings.exposure() {
         tracing::warn!("this server is open to other machines: {open}; keep it inside a trusted network");
     }

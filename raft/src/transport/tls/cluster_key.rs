@@ -43,7 +43,7 @@ impl ClusterKey {
         Ok(Self(random.expose()))
     }
 
-    /// Reads a file with one key on each line. Blocks.
+    /// Reads a file with one key on each line, apart from comments that begin with `#`. Blocks.
     ///
     /// # Errors
     /// [`KeyError::File`], if the file is unreadable, accessible to all users, or holds anything but 1 to 8 keys.
@@ -54,7 +54,7 @@ impl ClusterKey {
         let text = input::read_text(path, Kind::Secret).map_err(|error| unusable(error.to_string()))?;
         let mut keys = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
-            if !line.trim().is_empty() {
+            if !line.trim().is_empty() && !line.trim().starts_with('#') {
                 keys.push(line.parse().map_err(|error| unusable(format!("line {number}: {error}")))?);
             }
         }

@@ -74,7 +74,10 @@ pub fn check_private(path: &Path) -> io::Result<()> {
     if !is_world_accessible(path) {
         return Ok(());
     }
-    let text = format!("{0} is accessible to other users; restrict it with: chmod 600 {0}", path.display());
+    let text = format!(
+        "{0} is accessible to other users; make the server's user its owner, and restrict it with: chmod 600 {0}",
+        path.display()
+    );
     Err(io::Error::new(ErrorKind::PermissionDenied, text))
 }
 

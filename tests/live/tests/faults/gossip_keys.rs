@@ -1,5 +1,6 @@
 //! Gossip key rotation on a running cluster.
 
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
@@ -13,7 +14,9 @@ fn new_key() -> String {
 }
 
 fn write_keys(agent: &Agent, keys: &str) {
-    std::fs::write(agent.data.with_extension("keys"), keys).expect("failed to write the file");
+    let file = agent.data.with_extension("keys");
+    std::fs::write(&file, keys).expect("failed to write the file");
+    std::fs::set_permissions(file, PermissionsExt::from_mode(0o600)).expect("a mode");
 }
 
 /// Returns how many members this server considers alive, and how many not.

@@ -57,6 +57,8 @@ type Argument = (Kind, &'static str, &'static str, &'static str);
 #[rustfmt::skip]
 const ARGUMENTS: &[Argument] = &[
     (Text, "plain.toml", "agent --config $1", READY),
+    (Secret, "gossip.keys", "agent --cluster-key-file $1", READY),
+    (Secret, "gossip.keys", "autopilot key cert $1", "BEGIN CERTIFICATE"),
     (Gossip, "gossip.keys", "agent --gossip-keys-file $1", READY),
     (Certificate, "n1.pem", "agent --tls-cert $1 --tls-key n1-key.pem --tls-ca ca.pem", READY),
     (Key, "n1-key.pem", "agent --tls-key $1 --tls-cert n1.pem --tls-ca ca.pem", READY),

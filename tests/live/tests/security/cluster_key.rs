@@ -97,15 +97,22 @@ fn enabling_and_rotating_the_key_by_reloads_fails_no_write() {
         for address in &addresses {
             scope.spawn(|| write(address));
         }
-        for (step, (keys, settings)) in steps.into_iter().enumerate() {
-            fs::write(credentials.path("cluster.key"), keys).expect("a file");
-            fs::write(&config, settings).expect("a file");
-            for agent in &mut cluster.agents {
+        for step in 0..steps.len() {
+            let reload = |agent: &Agent, (keys, settings): &(String, String)| {
+                fs::write(credentials.path("cluster.key"), keys).expect("a file");
+                fs::write(&config, settings).expect("a file");
                 // The operator may still use plaintext for the reload that ends it.
-                let output = match step {
+                match step {
                     0..=2 => agent.run_cli(&["reload"]),
                     _ => run(command(&credentials, agent, "ops").arg("reload")),
-                };
+                }
+            };
+            if step % 3 < 2 {
+                let skipped = printed(&reload(&cluster.agents[0], &steps[step + 1]));
+                assert!(skipped.contains("skips a step"), "{step}: {skipped}");
+            }
+            for agent in &mut cluster.agents {
+                let output = reload(agent, &steps[step]);
                 assert!(output.status.success(), "{output:?}");
                 agent.access = credentials.access("ops");
                 let before = written.load(Relaxed);

@@ -65,6 +65,11 @@ fn every_port_beyond_loopback_needs_protection_or_insecure() {
         );
         if number == 0 {
             assert!(error.contains("AUTOPILOT_AGENT_INSECURE=true") && !credentials.path("data0").exists());
+            fs::write(credentials.path("empty.toml"), "").expect("a file");
+            assert!(
+                refusal(&mut command(&["validate", "empty.toml", "--", "--bind=192.0.2.1"]))
+                    .contains(expected)
+            );
             let variable = ("AUTOPILOT_AGENT_INSECURE", "1");
             assert!(refusal(command(&["agent", "--config=case.toml"]).envs([variable])).contains(passes));
             assert!(run(command(&["validate", "case.toml"]).envs([variable])).status.success());
@@ -98,6 +103,9 @@ fn secured_directory_needs_its_security_until_insecure_or_a_detach() {
         error.contains("token authentication is off") && error.contains("AUTOPILOT_AGENT_INSECURE"),
         "{error}"
     );
+    let mut exposed = Command::new(binary());
+    exposed.args(["agent", "--bind=192.0.2.1", "--data-dir"]).arg(&agent.data);
+    assert!(refusal(&mut exposed).contains("Restore its security settings"));
     agent.flags.clear();
     fs::write(agent.data.join("security.json"), "damaged").expect("a file");
     assert!(refusal(&mut agent.command()).contains("security.json cannot be read"));

@@ -217,6 +217,7 @@ impl Site {
         command.args(
             (shape.mixed_timeouts && index.is_multiple_of(2)).then_some("--raft-election-timeout=1200ms"),
         );
+        command.args(shape.mixed_timeouts.then_some("--raft-lease-reads=true"));
         self.add_tls_flags(command, name, &self.root);
     }
 

@@ -36,7 +36,7 @@ pub struct Shape {
     pub sync_ms: u32,
     /// The round trip between any two servers.
     pub round_trip_ms: u32,
-    /// Whether every other server has three times the election timeout.
+    /// Whether every other server has three times the election timeout, and all read from leases.
     pub mixed_timeouts: bool,
     /// Further flags by server name, for handwritten plans.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -30,6 +30,8 @@ fn run(name: &str, cluster: &Value, steps: &[Value], expected: Option<&str>) -> 
     report
 }
 
+const LEASES: &str = "--raft-lease-reads=true";
+
 fn partition(links: &str) -> Value {
     json!({"network": ["drop-all", null, links]})
 }
@@ -41,7 +43,8 @@ fn every_read_mode_and_the_lock_are_linearizable_across_failovers() {
     let faults = faults.into_iter().chain(["both", "inbound", "outbound"].map(partition));
     let mut steps = Vec::from_iter(faults.map(|action| json!({"after_s": 5, "action": action, "for_s": 3})));
     steps.extend([json!({"action": "settle"}), json!({"action": "end"})]);
-    let report = run("failovers", &json!({"voters": 3, "locks": true}), &steps, None);
+    let flags = json!({"n1": [LEASES], "n2": [LEASES], "n3": [LEASES]});
+    let report = run("failovers", &json!({"voters": 3, "locks": true, "flags": flags}), &steps, None);
     for label in [
         "reads/lease",
         "reads/read-index",
@@ -59,7 +62,8 @@ fn every_read_mode_and_the_lock_are_linearizable_across_failovers() {
 #[test]
 #[ignore = "needs Go and what the search needs"]
 fn leader_with_a_longer_timeout_serves_no_stale_read() {
-    let cluster = json!({"voters": 3, "flags": {"n1": ["--raft-election-timeout=5s"]}});
+    let flags = json!({"n1": [LEASES, "--raft-election-timeout=5s"], "n2": [LEASES], "n3": [LEASES]});
+    let cluster = json!({"voters": 3, "flags": flags});
     let attempt = [
         json!({"action": {"operator": ["transfer-leader", "repeated"]}, "on": {"server": 1}}),
         json!({"after_s": 2, "action": partition("both"), "on": {"server": 1}, "for_s": 3}),

@@ -214,20 +214,22 @@ async fn contact_join_addresses(Membership { cluster, replica, diagnostics, .. }
                 continue;
             };
             for address in addresses {
-                let members = cluster.members.clone();
+                let (members, name) = (cluster.members.clone(), name.clone());
                 contacts.spawn(async move {
                     let joined =
                         tokio::time::timeout(CONTACT_INTERVAL, members.join(&address.to_string())).await;
-                    (address, matches!(joined, Ok(Ok(_) | Err(JoinError::Own { .. }))))
+                    (name, address, matches!(joined, Ok(Ok(_) | Err(JoinError::Own { .. }))))
                 });
             }
         }
         let mut listed = BTreeSet::new();
-        for (address, has_responded) in contacts.join_all().await {
+        for (name, address, has_responded) in contacts.join_all().await {
             if has_responded || responded.contains(&address) {
                 listed.insert(address);
+            } else if name == address.to_string() {
+                silent.insert(name);
             } else {
-                silent.insert(address.to_string());
+                silent.insert(format!("{name} at {}", address.ip()));
             }
         }
         responded = listed;

@@ -80,7 +80,8 @@ impl Membership {
             Some(silent) if silent.is_empty() => Ok(()),
             Some(silent) => Err(format!(
                 "it has join addresses that do not respond and may hold a cluster ({}); start or reconnect their \
-                 servers, which must advertise these addresses, or, if they hold no data, leave them out of join",
+                 servers, or, if they hold no data, leave them out of join. A server responds only at the address \
+                 that it advertises",
                 Vec::from_iter(silent.iter().cloned()).join(", ")
             )),
             None => Err(discovery

@@ -5,7 +5,6 @@
 //! server without any security has no such file, so a damaged one means that it had some.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::Path;
 
 use autopilot::health::Enforcement;
@@ -127,7 +126,8 @@ impl Posture {
     pub(crate) fn weaker_than_recorded(&self, data_dir: &Path) -> Option<String> {
         match std::fs::read(data_dir.join(FILE)).map(|json| serde_json::from_slice::<Self>(&json)) {
             Ok(Ok(recorded)) => self.weaker_than(&recorded),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            // Opening the directory reports what is wrong with it.
+            Err(_) if !data_dir.join(FILE).exists() => None,
             _ => self.is_off().then(|| format!("nothing is enabled, and {FILE} cannot be read")),
         }
     }

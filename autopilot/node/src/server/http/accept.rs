@@ -33,12 +33,13 @@ pub(super) enum Accepted {
 
 /// Sets up a connection. Cancelling closes it.
 pub(super) async fn open(stream: TcpStream, from: IpAddr, security: &Security) -> io::Result<Accepted> {
-    // A reload may add a cluster key before the first byte arrives.
     let mut first = [0];
-    stream.peek(&mut first).await?;
+    if security.certificates.is_some() || security.keyring.current().plaintext().is_some() {
+        stream.peek(&mut first).await?;
+    }
+    // A reload may have changed the keys during the wait.
     let keys = security.keyring.current();
-    let has_tls = security.certificates.is_some() || keys.plaintext().is_some();
-    if first[0] != HANDSHAKE || !has_tls {
+    if first[0] != HANDSHAKE {
         let is_accepted = match &security.certificates {
             Some(certificates) => certificates.current().config.optional,
             None => keys.accepts_plaintext(),
