@@ -202,7 +202,6 @@ impl Keys {
     }
 
     /// Completes once plaintext is refused.
-    #[must_use]
     pub fn plaintext_revocation(&self) -> Revocation {
         revocation(&self.plaintext_refused)
     }
