@@ -78,7 +78,7 @@ def play(player: Player) -> None:
     player.http("PUT /v1/agent/join/$network.2", at=1)
     for command in ["snapshot save a.snap", "snapshot inspect --format json a.snap", "snapshot restore a.snap", "reload",
                     "join $network.2", "validate - <<< 'data_dir = \"other\"'", "keygen", "tls init n1=127.0.0.1",
-                    "token new other --read a/", "completions bash"]:
+                    "token new other --read a/", "key new", "key cert", "completions bash"]:
         player.command(command, exact=False)
 
 
