@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
@@ -201,8 +202,12 @@ impl Server {
         if fs::read_to_string(&path).is_ok_and(|current| current == text) {
             return Ok(());
         }
-        fs::write(path.with_extension("new"), text)?;
-        fs::rename(path.with_extension("new"), path)?;
+        let new = path.with_extension("new");
+        fs::write(&new, text)?;
+        // It may hold a gossip key.
+        fs::set_permissions(&new, PermissionsExt::from_mode(0o600))?;
+        grant(&new);
+        fs::rename(new, path)?;
         self.signal(Signal::SIGHUP);
         Ok(())
     }

@@ -129,8 +129,11 @@ impl Cluster {
         self.apply_faults()
     }
 
+    /// The non-voters are listed only once they exist, because a bootstrap waits for every address.
     pub(crate) fn join_flags(&self) -> Vec<String> {
-        (0..self.shape.servers()).map(|peer| format!("--join={}", self.workload.address(peer))).collect()
+        (0..self.servers.len().clamp(self.shape.voters, self.shape.servers()))
+            .map(|peer| format!("--join={}", self.workload.address(peer)))
+            .collect()
     }
 
     pub(crate) fn now(&self) -> Seconds {
