@@ -58,11 +58,13 @@ pub struct Reply {
     pub(crate) was_concurrent: bool,
     /// Whether the call has also shut down the server that asked to stop or to leave.
     pub(crate) has_shut_down: bool,
+    /// Whether the server repeats its refused join by itself.
+    pub(crate) keeps_asking: bool,
 }
 
 impl Reply {
     pub(crate) fn new(result: Result<Response, RequestError>) -> Self {
-        Self { result, was_concurrent: false, has_shut_down: false }
+        Self { result, was_concurrent: false, has_shut_down: false, keeps_asking: false }
     }
 }
 

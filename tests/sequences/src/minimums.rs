@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use autopilot::ServerId;
 use autopilot::core::requests::Request;
 use autopilot::membership::Configuration;
+use autopilot::{ServerAddress, ServerId};
 
 use crate::judge::{Bar, Judge, Verdict};
 use crate::setup::Setup;
@@ -26,6 +26,8 @@ pub(crate) struct Minimums {
     settled: usize,
     /// Whether the next change may be the work of a request.
     was_requested: bool,
+    /// The addresses of new servers that keep asking to join. Each may evict the failed member there.
+    pub(crate) claimed: Vec<ServerAddress>,
 }
 
 impl Minimums {
@@ -38,6 +40,7 @@ impl Minimums {
             size: voters,
             settled: voters,
             was_requested: false,
+            claimed: Vec::new(),
         }
     }
 
@@ -54,6 +57,13 @@ impl Minimums {
     pub(crate) fn observe(&mut self, judge: &Judge) -> Verdict {
         let voters = judge.configuration.voters().count();
         if self.configuration != judge.configuration {
+            for server in self.configuration.servers() {
+                if judge.configuration.server(&server.id).is_none() && self.claimed.contains(&server.address)
+                {
+                    self.claimed.retain(|address| *address != server.address);
+                    self.was_requested = true;
+                }
+            }
             self.check_change(judge, voters)?;
             self.configuration = judge.configuration.clone();
             self.changed_at = judge.now;

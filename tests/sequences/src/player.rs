@@ -294,6 +294,11 @@ impl<C: Cluster> Player<C> {
         if Outcome::of(&reply) != Outcome::Refused {
             self.script.minimums.responded(request);
         }
+        if let Request::Admit { address, .. } = request
+            && reply.keeps_asking
+        {
+            self.script.minimums.claimed.push(address.clone());
+        }
         // A bar holds from its acknowledgement, not during the wait for it.
         if reply.was_concurrent && matches!(reply.result, Ok(Response::Overrides(_) | Response::Stop(_))) {
             self.observe()?;

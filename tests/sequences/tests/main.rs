@@ -286,3 +286,9 @@ fn removal_at_the_return_of_a_voter_may_precede_the_promotion() {
 fn idle_leader_has_stored_that_its_standby_is_stable() {
     play::<Servers>(Setup { round_trip_millis: 200, ..Standby.into() }, &[(AtOnce, Absence("n1"))]);
 }
+
+/// The join is refused at first, and its handle keeps asking.
+#[test]
+fn join_that_had_to_wait_evicts_the_dead_voter_at_its_address() {
+    play::<ThroughFollower>(Three, &[(AtOnce, PrepareStop("n3")), (AtOnce, AdmitInPlaceOf("n1"))]);
+}

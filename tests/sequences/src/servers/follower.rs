@@ -59,6 +59,8 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
             result = self.call(request, follower)?;
         }
         let has_shut_down = matches!(result, Ok(Response::Leave(_) | Response::Stop(_)));
+        let keeps_asking =
+            matches!((request, &result), (Request::Admit { .. }, Err(ManagedError::Waiting { .. })));
         let result = result.map_err(|error| {
             let reason = format!("{error:?}");
             match error {
@@ -76,7 +78,7 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
                 _ => ClusterError::Refused { reason },
             }
         });
-        Some(Reply { has_shut_down, ..Reply::new(result.map_err(Into::into)) })
+        Some(Reply { has_shut_down, keeps_asking, ..Reply::new(result.map_err(Into::into)) })
     }
 
     fn call(&self, request: &Request, follower: &ManagedRaft) -> Option<Result<Response, ManagedError>> {
