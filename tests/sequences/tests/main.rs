@@ -290,5 +290,7 @@ fn idle_leader_has_stored_that_its_standby_is_stable() {
 /// The join is refused at first, and its handle keeps asking.
 #[test]
 fn join_that_had_to_wait_evicts_the_dead_voter_at_its_address() {
-    play::<ThroughFollower>(Three, &[(AtOnce, PrepareStop("n3")), (AtOnce, AdmitInPlaceOf("n1"))]);
+    for (shape, dead) in [(Three, "n1"), (Three, "n2"), (Stable, "n1"), (Stable, "n2")] {
+        play::<ThroughFollower>(shape, &[(AtOnce, PrepareStop("n3")), (AtOnce, AdmitInPlaceOf(dead))]);
+    }
 }
