@@ -11,7 +11,7 @@ from .rounds import alternate, errors
 
 PROGRAMS = ["autopilot", "etcd", "kvload"]
 DEFAULT_SECONDS = 5.0
-OPERATIONS = {"put": "PUT", "get": "GET", "consistent": "consistent GET", "stale": "stale GET"}
+OPERATIONS = {"put": "PUT", "get": "GET", "stale": "stale GET"}
 CLIENTS = [1, 64, 256]
 
 
@@ -33,8 +33,8 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     version = output([programs["etcd"], "--version"], 10).splitlines()[0].split()[-1]
     caption = (
         f"Three agents over HTTP/1.1 against three members of etcd {version} over gRPC: "
-        f"{method(rounds, seconds)}. GET uses each system's default, which is a quorum check in both, as for a "
-        "consistent GET. Stale reads go to a follower. Errors are ours / etcd's."
+        f"{method(rounds, seconds)}. GET uses each system's default, which is a quorum check in both. "
+        "Stale reads go to a follower. Errors are ours / etcd's."
     )
     header = ["request", "clients", "requests/s", "etcd", "ratio", "p99", "etcd p99", "errors"]
     return section("The agent against etcd", caption, header, rows)

@@ -1,7 +1,7 @@
 //! Sends key-value requests to one server, with one connection per client, and prints the result.
 //!
 //! ```text
-//! kvload --store agent|etcd --address IP:PORT --clients N --operation put|get|consistent|stale --seconds S
+//! kvload --store agent|etcd --address IP:PORT --clients N --operation put|get|stale --seconds S
 //! kvload --store agent|etcd --address IP:PORT --clients N --operation seed
 //! kvload --store agent|etcd --address IP:PORT --clients N --operation fill --megabytes M
 //! kvload --store agent|etcd --address IP:PORT --clients N --operation watch
@@ -72,7 +72,6 @@ async fn main() -> Result<(), Error> {
     let operation = match name.as_str() {
         "put" | "seed" | "fill" => Operation::Put,
         "get" => Operation::Get(Read::Default),
-        "consistent" => Operation::Get(Read::Consistent),
         "stale" => Operation::Get(Read::Stale),
         "watch" => return watch::hold(&kind, &address, options.require("clients")).await,
         "fan-out" => {

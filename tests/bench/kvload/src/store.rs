@@ -5,12 +5,10 @@ use load::Error;
 
 use crate::http::Connection;
 
-/// The consistency mode of a read, as in Consul. etcd's default read checks a quorum, so it is also used for
-/// `Consistent`.
+/// The consistency mode of a read. In both stores the default read checks a quorum.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Read {
     Default,
-    Consistent,
     Stale,
 }
 
@@ -47,7 +45,6 @@ impl Store {
             Self::Agent(connection) => {
                 let query = match read {
                     Read::Default => "",
-                    Read::Consistent => "?consistent",
                     Read::Stale => "?stale",
                 };
                 connection.send("GET", &format!("/v1/kv/{key}{query}"), b"").await.map(drop)
