@@ -51,6 +51,8 @@ pub(crate) struct Guard(Arc<Mutex<Option<Run>>>);
 pub(crate) struct Run {
     pub(crate) scope: Scope,
     pub(crate) denied_functions: &'static [&'static str],
+    /// The full-text tables, if their scores are refused. Those depend on the platform's logarithm.
+    pub(crate) unscored: Option<Arc<[String]>>,
     /// The schema or a statement has a `ROLLBACK` clause.
     pub(crate) may_roll_back: bool,
     pub(crate) meter: Meter,
@@ -73,6 +75,15 @@ pub(crate) struct Written {
 }
 
 impl Run {
+    fn refuses_score(&self, action: AuthAction<'_>) -> bool {
+        let Some(tables) = &self.unscored else { return false };
+        match action {
+            AuthAction::Function { function_name } => function_name.eq_ignore_ascii_case("bm25"),
+            AuthAction::Read { table_name, column_name: "rank" } => tables.iter().any(|it| it == table_name),
+            _ => false,
+        }
+    }
+
     fn trace(&mut self, event: TraceEvent<'_>, growth: &mut Growth) {
         match event {
             TraceEvent::Stmt(statement, sql) => {
@@ -186,12 +197,16 @@ impl Guard {
     }
 
     fn authorize(&self, request: &AuthContext<'_>) -> Authorization {
-        let (scope, denied_functions) = match &*self.0.lock() {
+        let (scope, denied_functions, is_score) = match &*self.0.lock() {
             None => return Authorization::Allow,
             // A loop of short statements never reaches the progress handler.
             Some(run) if run.meter.has_stopped => return Authorization::Deny,
-            Some(run) => (run.scope, run.denied_functions),
+            Some(run) => (run.scope, run.denied_functions, run.refuses_score(request.action)),
         };
+        if is_score {
+            self.refuse("a full-text score, from `rank` or `bm25()`,");
+            return Authorization::Deny;
+        }
         if let AuthAction::Function { function_name } = request.action
             && denied_functions.contains(&function_name)
         {

@@ -16,6 +16,7 @@
 //! | `pow`, `power` | works for whole numbers, if the exponent is not negative and the result's magnitude is below 2¹²⁷. Refused for other arguments, and in an index or a generated column |
 //! | `exp`, `ln`, `log`, `log2`, `log10`, the trigonometric and hyperbolic functions | refused when it is called, and in an index or a generated column. A view for reads may use it |
 //! | `random`, `randomblob`, `total_changes`, and those that describe the build, such as `sqlite_version` | refused when it is called |
+//! | `bm25`, and the column `rank` of an FTS5 table | refused in a command, because they use the platform's logarithm. A migration must not store them |
 //! | `fts3_tokenizer` | refused, because it returns an address in the process |
 //! | `fts5_locale` | refused in a default, and in a schema that has no FTS5 table with `locale=1`. Pass its result only to such a table: it has a random prefix, so replicas differ if you store it elsewhere |
 //!

@@ -71,13 +71,14 @@ pub(crate) struct Writer {
     guard: Guard,
     clock: Clock,
     indexed_time: IndexedTime,
-    /// Whether the connection is [set up](Self::follow_rules) for the entries of that release.
-    follows_0_1_4: Cell<bool>,
+    /// The revision for which the connection is [set up](Self::follow_rules).
+    revision: Cell<u32>,
     /// Loaded only while a migration is pending.
     quoted_names: RefCell<Option<QuotedNames>>,
     /// How many are at their maximum; `None` without `AUTOINCREMENT`.
     used_up_sequences: Option<Cell<u32>>,
     deferred_keys: Option<DeferredKeys>,
+    full_text_tables: Arc<[String]>,
     has_full_text: bool,
     has_locales: bool,
     may_roll_back: bool,
@@ -108,13 +109,17 @@ impl Writer {
         let (has_full_text, may_roll_back) = (has("fts5"), has("rollback"));
         let used_up_sequences =
             has("autoincrement").then(|| count_used_up_sequences(&db).map(Cell::new)).transpose()?;
+        let virtual_tables = "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'virtual'";
+        let full_text_tables =
+            schema::select::<(String,)>(&db, virtual_tables, [])?.into_iter().map(|it| it.0).collect();
         Ok(Self {
             db,
+            full_text_tables,
             wal: Arc::clone(&wal.shared),
             guard,
             clock,
             indexed_time,
-            follows_0_1_4: Cell::new(false),
+            revision: Cell::new(compat::REVISION),
             quoted_names: RefCell::default(),
             used_up_sequences,
             deferred_keys,
@@ -241,6 +246,9 @@ impl Writer {
         if !compat::follows_0_1_4(context) {
             run.denied_functions = random::denied_functions(self.has_locales);
         }
+        if self.has_full_text && !compat::allows_scores(context) {
+            run.unscored = Some(Arc::clone(&self.full_text_tables));
+        }
         let limit_values = |bytes| self.db.set_limit(Limit::SQLITE_LIMIT_LENGTH, bytes);
         let usual_limit = limits.value_bytes.map(limit_values).transpose()?;
         let (result, run) = self.guard.run(run, || command.apply(&self.db, context));
@@ -263,18 +271,18 @@ impl Writer {
 
     /// Release 0.1.4 has no math functions. For its entries, a statement that names one must not even compile.
     fn follow_rules(&self, context: &Context) -> rusqlite::Result<()> {
-        let follows_0_1_4 = compat::follows_0_1_4(context);
-        if follows_0_1_4 == self.follows_0_1_4.get() {
+        let (before, revision) = (self.revision.get(), context.revision.min(compat::REVISION));
+        if revision == before {
             return Ok(());
         }
         // The cached statements were compiled and authorized by the other rules.
         self.db.flush_prepared_statement_cache();
-        if follows_0_1_4 {
+        if compat::follows_0_1_4(context) {
             math::remove(&self.db)?;
-        } else {
+        } else if before == 0 {
             math::install_guarded(&self.db, self.guard.refusal())?;
         }
-        self.follows_0_1_4.set(follows_0_1_4);
+        self.revision.set(revision);
         Ok(())
     }
 

@@ -47,7 +47,7 @@ fn limit_is_the_same_step_whatever_the_caches_and_the_layout_of_an_index() {
     warm.batch(&(0..60).map(|it| format!("INSERT INTO own VALUES ('all w{it}')")).collect::<Vec<_>>());
     let mut rebuilt = Replica::<Everything>::new();
     let script = format!(
-        "{ENDLESS} SELECT count(*) FROM (SELECT i FROM n LIMIT 300), own('w' || i); SELECT rank FROM own('all');
+        "{ENDLESS} SELECT count(*) FROM (SELECT i FROM n LIMIT 300), own('w' || i); SELECT rowid FROM own('all');
          INSERT INTO parent (name) VALUES ('a'), ('b'); INSERT INTO child VALUES (1, 1); DELETE FROM parent; reject"
     );
     let is_over = |replica: &mut Replica<_>, budget| {
@@ -78,6 +78,6 @@ fn entries_of_release_0_1_3_keep_their_results() {
 
 #[test]
 fn applications_share_the_revision_and_the_meter() {
-    assert_eq!(Sqlite::<Users>::revision(), 1);
+    assert_eq!(Sqlite::<Users>::revision(), 2);
     assert_eq!(Sqlite::<Users>::meter().unwrap(), Sqlite::<Everything>::meter().unwrap());
 }

@@ -128,6 +128,36 @@ fn functions_with_a_value_of_the_process_are_refused_from_revision_1() {
 }
 
 #[test]
+fn full_text_scores_are_refused_from_revision_2() {
+    application!(
+        Search,
+        "CREATE VIRTUAL TABLE Words USING fts5(body); INSERT INTO words VALUES ('tea'); CREATE TABLE log (rank);
+         CREATE VIEW best AS SELECT rank AS score FROM words('tea')"
+    );
+    let mut replica = Replica::<Search>::new();
+    // The statements of revision 1 stay in the cache.
+    for revision in [1, 2, 1] {
+        replica.revision = revision;
+        for query in [
+            "BM25(words) FROM words('tea')",
+            "RANK FROM words('tea')",
+            "rowid FROM words('tea') ORDER BY rank",
+            "score FROM best",
+        ] {
+            let result = replica.run(&format!("try INSERT INTO log SELECT {query}"));
+            match revision {
+                1 => assert_eq!(result.unwrap(), ""),
+                _ => assert_error(result, "a full-text score"),
+            }
+        }
+        let allowed = "UPDATE log SET rank = rank + 1; UPDATE words SET body = 'tea'; INSERT INTO words (words, rank) VALUES ('automerge', 8);
+                       SELECT highlight(words, 0, '[', ']') FROM words('tea')";
+        assert_eq!(replica.run(allowed).unwrap(), "[tea]");
+        assert_eq!(replica.read("SELECT count(*) FROM best WHERE score < 0"), "1");
+    }
+}
+
+#[test]
 fn full_text_table_can_have_locales() {
     application!(
         Localized,

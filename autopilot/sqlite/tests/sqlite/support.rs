@@ -118,7 +118,12 @@ impl<C: Command<Response = String> + From<String>> Replica<C> {
     }
 
     pub(crate) fn open(dir: TempDir) -> Self {
-        Self { db: Sqlite::open(dir.path()).unwrap(), dir, budget: Some(1_000_000), revision: 1 }
+        Self {
+            db: Sqlite::open(dir.path()).unwrap(),
+            dir,
+            budget: Some(1_000_000),
+            revision: <Sqlite<C> as Durable>::revision(),
+        }
     }
 
     pub(crate) fn close(self) -> TempDir {
