@@ -99,7 +99,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Two sides of {{ $labels.job }} serve, and each lacks the writes of the other
+          summary: Two sides of {{ $labels.job }} have a leader, and each lacks the writes of the other
           action: Read the notes of "autopilot operator autopilot health", and run "autopilot operator raft keep" against the side that you want.
       - alert: OtherSideRemains
         expr: max by (job) (autopilot_findings{code="related-cluster"}) > 0

@@ -115,6 +115,10 @@ pub enum ProposeError {
     /// The command could not be [sent to the leader](crate::Raft::propose_to_leader). Certainly not applied.
     #[error(transparent)]
     NotForwarded(CallError),
+    /// Another side of the cluster is in use, so this one [waits](crate::fence#waiting-for-a-choice) for an operator. Certainly
+    /// not applied.
+    #[error("{AWAITS_CHOICE}")]
+    AwaitsChoice,
 }
 
 impl ProposeError {
@@ -128,6 +132,7 @@ impl ProposeError {
             | Self::TooLarge { .. }
             | Self::Stopped
             | Self::Skipped
+            | Self::AwaitsChoice
             | Self::NotForwarded(_)
             | Self::WithinStateMachine => false,
             Self::OutcomeUnknown | Self::AbortedByRestore => true,
@@ -222,6 +227,10 @@ pub enum ReadError {
     /// server.
     #[error("the state of this server differs from the cluster's, so it serves no reads until it is rebuilt")]
     Quarantined,
+    /// Another side of the cluster is in use, so this one [waits](crate::fence#waiting-for-a-choice) for an operator. Only
+    /// stale reads work.
+    #[error("{AWAITS_CHOICE}")]
+    AwaitsChoice,
 }
 
 /// Why a membership change failed.
@@ -412,6 +421,10 @@ pub enum RestoreError {
         /// The log index of that change.
         index: LogIndex,
     },
+    /// Another side of the cluster is in use, so this one [waits](crate::fence#waiting-for-a-choice) for an operator. Nothing
+    /// was changed.
+    #[error("{AWAITS_CHOICE}")]
+    AwaitsChoice,
     /// The snapshot's index is too large for the log to continue. Nothing was changed; a retry fails again.
     #[error("the snapshot's index is too large for the log to continue after it")]
     Invalid,
@@ -541,6 +554,9 @@ fn other_cluster(
         "{server} belongs to another cluster ({peer}, this one is {local}); to let it join this one, stop it and move its data directory aside"
     )
 }
+
+const AWAITS_CHOICE: &str =
+    "another side of this cluster is in use, so this side waits until an operator chooses one";
 
 fn not_leader(leader: Option<&Peer>) -> String {
     leader.map_or_else(

@@ -26,14 +26,14 @@
 //! A quorum that has only met a recovery at a new address is undecided once the contact has lasted.
 //!
 //! Terms, random ids and the age of a process say nothing about which side has the writes. So without proof there is no
-//! fence, as after a rollback or two separate recoveries, and each side that has a quorum serves. A rollback is noticed
+//! fence, as after a rollback or two separate recoveries. A rollback is noticed
 //! reliably if there have been at most 256 leaders since. A server that crashes forgets that its last entries were
 //! committed, so a rollback of only those goes unnoticed, and a count of its entries or writes may be a range.
 //!
 //! # Undecided sides
 //!
 //! A server that withholds a fence logs an error, lists the other side in `Metrics::undecided`, and as a leader appends a barrier
-//! that tells its followers. Both sides then serve, until [`Side::kept`] or `Raft::supersede` fences one.
+//! that tells its followers. From then on, only [`Side::kept`] or `Raft::supersede` fences one of the two.
 //!
 //! A side is *in use* if it has the writes that the table names. Every command is a client's write, except those that autopilot
 //! and the node write by themselves, with the extensions `APLEDGR1`, `APc1` or `APi1`. A restore is one too, and so is every entry
@@ -42,8 +42,17 @@
 //!
 //! Addresses and timers can only guess which side is right. A wrong guess against an idle side costs nothing, but one
 //! against a side with clients stops them, and then serves old data. Letting the side with more writes win would be another
-//! guess, so use only withholds a fence and never causes one. The price is that lost servers which clients reach before
-//! they meet the recovered cluster keep serving, until an operator chooses.
+//! guess, so use only withholds a fence and never causes one.
+//!
+//! # Waiting for a choice
+//!
+//! Where neither side is fenced, a side *waits* once a meeting shows that the other has a quorum, and has acknowledged a
+//! client's write since the split and since its servers started. The commands of a [leader task](LEADER_TASK) do not count.
+//! If both sides have such writes, both wait.
+//!
+//! A waiting side keeps its leader and its members, but refuses clients' writes, restores and all reads that need the leader.
+//! Each server stores the wait, and the leader appends a barrier that tells its followers. It ends with a fence between the
+//! two sides, which [`Side::kept`] sets even if the other side is gone.
 //!
 //! # How fences spread
 //!
@@ -57,9 +66,18 @@
 //! A server [rejoins](Side::side_to_join) the side that it was fenced for, or a later recovery of it. A server without a
 //! fence needs exactly one other side that serves.
 
-use raft_types::{ClusterId, History, Incarnation, LogIndex, Relation, ServerId, Term};
+mod choice;
+mod wait;
+
+use raft_types::{ClusterId, History, Incarnation, LogIndex, Relation, ServerId};
 use serde::{Deserialize, Serialize};
 
+use self::choice::Choice;
+pub(crate) use self::wait::Wait;
+
+/// Begin the extensions of a command with this if the leader proposes it by itself, as when a timer fires. Such a command
+/// makes no other side [wait](self#waiting-for-a-choice).
+pub const LEADER_TASK: &[u8] = b"APk1";
 const FENCES_MAX: usize = 32;
 
 /// The decision between two sides. After a rollback, both have the same cluster id.
@@ -132,6 +150,8 @@ pub struct Side {
     /// See [`RaftCore::undecided`](crate::core::RaftCore::undecided).
     #[serde(default)]
     pub(crate) undecided: Vec<ClusterId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) waits: Vec<Wait>,
     /// See [`Record::left`].
     #[serde(skip)]
     pub(crate) left: Option<ClusterId>,
@@ -146,24 +166,8 @@ pub(crate) struct Usage {
     /// The last committed write, if it is from after the servers last started. `None` too once this server has had no
     /// leader for longer than an election takes.
     pub(crate) recent_write: Option<LogIndex>,
-}
-
-/// An operator's choice between sides with the same cluster id. Their ids cannot tell them apart, so each server derives
-/// its own fence from this.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Choice {
-    /// As in [`Reason::Chosen`].
-    number: u32,
-    kept: History,
-    /// The index, term and mark at which each other side parts from it. The choice says nothing about later rollbacks.
-    dropped: Vec<(LogIndex, (Term, u32))>,
-}
-
-impl Choice {
-    fn stops(&self, history: &History) -> bool {
-        are_branches(history, &self.kept)
-            && self.dropped.iter().any(|(at, mark)| history.mark_at(*at) == Some(*mark))
-    }
+    /// From this index on, only [leader tasks](LEADER_TASK) are known to have written. Release 0.1.6 cannot tell.
+    pub(crate) only_tasks_from: Option<LogIndex>,
 }
 
 /// How another server was met.
@@ -195,12 +199,20 @@ pub struct Record {
     pub(crate) choice: Option<Choice>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) undecided: Vec<ClusterId>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) waits: Vec<Wait>,
     /// The cluster that the server was in before its last rejoin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) left: Option<ClusterId>,
 }
 
 impl Record {
+    /// Whether an operator has chosen another side over this cluster's.
+    #[must_use]
+    pub fn is_chosen_against(&self, cluster: ClusterId) -> bool {
+        self.fences.iter().any(|it| it.fenced == cluster && it.is_chosen())
+    }
+
     /// What still applies once the server's data is replaced.
     #[cfg(feature = "tokio")]
     pub(crate) fn for_new_data(&self) -> Self {
@@ -211,7 +223,7 @@ impl Record {
     /// What still applies once the server has joined another side. That side's members tell it what is undecided there.
     #[cfg(feature = "tokio")]
     pub(crate) fn for_other_side(&self) -> Self {
-        Self { undecided: Vec::new(), ..self.for_new_data() }
+        Self { undecided: Vec::new(), waits: Vec::new(), ..self.for_new_data() }
     }
 
     /// The index of an entry of this server that another side of its cluster is known to lack.
@@ -253,7 +265,9 @@ impl Fence {
         self.involves(one) && self.involves(other)
     }
 
-    const fn is_chosen(&self) -> bool {
+    /// Whether an operator has decided it.
+    #[must_use]
+    pub const fn is_chosen(&self) -> bool {
         matches!(self.reason, Reason::Chosen(_))
     }
 
@@ -310,8 +324,9 @@ impl Side {
             uncommitted: None,
             conflict: None,
             choice: None,
-            usage: Usage { last_write: None, recent_write: None },
+            usage: Usage { last_write: None, recent_write: None, only_tasks_from: None },
             undecided: Vec::new(),
+            waits: Vec::new(),
             left: None,
         }
     }
@@ -360,10 +375,11 @@ impl Side {
         self.left.is_some_and(|left| includes(other, left) && !includes(self, left))
     }
 
-    /// Whether the two know the same fences, choices and undecided sides.
+    /// Whether the two know the same fences, choices, undecided sides and waits.
     #[must_use]
     pub fn has_same_verdicts(&self, other: &Self) -> bool {
-        self.fences == other.fences && self.choice == other.choice && self.undecided == other.undecided
+        (&self.fences, &self.choice, &self.undecided, &self.waits)
+            == (&other.fences, &other.choice, &other.undecided, &other.waits)
     }
 
     /// Whether this server may have acknowledged writes that the other side lacks.
@@ -412,7 +428,13 @@ impl Side {
 
     /// Returns this side after meeting a server of the same or of another side.
     #[must_use]
-    pub fn after_meeting(mut self, other: &Self, contact: Contact) -> Self {
+    pub fn after_meeting(self, other: &Self, contact: Contact) -> Self {
+        let mut side = self.with_fences_of(other, contact);
+        side.update_waits(other);
+        side
+    }
+
+    fn with_fences_of(mut self, other: &Self, contact: Contact) -> Self {
         let Some(own) = self.history.cluster() else { return self };
         self.obey(other.choice.clone(), own);
         for undecided in &other.undecided {
@@ -535,7 +557,7 @@ impl Side {
         (!is_ambiguous).then_some(first)
     }
 
-    /// Returns this side after an operator has chosen it over `others`, and over every cluster that it yields to or is
+    /// Returns this side after an operator has chosen it over `others`, and over every side that it yields to, waits for or is
     /// undecided with. The choice takes effect on each server that meets the result. Begin with the servers that it stops.
     #[must_use]
     pub fn kept(mut self, others: &[Self]) -> Self {
@@ -547,9 +569,15 @@ impl Side {
         let mut lifted = Vec::from_iter(others.iter().filter_map(|other| self.yielding_to(other)));
         lifted.extend(self.fences.iter().filter(|it| it.fenced == own).cloned());
         lifted.extend(self.undecided.iter().map(|other| Fence::recovered(own, *other)));
+        for wait in others.iter().chain([&self]).flat_map(|it| &it.waits) {
+            if wait.own == own && wait.branch.is_none() {
+                lifted.push(Fence::recovered(own, wait.other));
+            }
+        }
         for fence in lifted {
             self.adopt(fence.reversed(reason), own, self.has_leader);
         }
+        self.drop_settled_waits();
         self
     }
 
@@ -591,45 +619,6 @@ impl Side {
         }
         let parts_there = |it: &&Fence| it.split.as_ref().is_some_and(|split| indexes.contains(&split.at));
         self.fences.iter().filter(is_own_choice).filter(parts_there).map(|it| it.reason).max()
-    }
-
-    /// Keeps the later of two choices, and fences this server if that has dropped its history.
-    fn obey(&mut self, choice: Option<Choice>, own: ClusterId) {
-        let rank = |choice: &Option<Choice>| {
-            let choice = choice.as_ref().filter(|it| it.kept.cluster() == Some(own))?;
-            Some((choice.number, !choice.stops(&self.history)))
-        };
-        if rank(&choice) > rank(&self.choice) {
-            self.choice = choice;
-            self.fences.retain(|it| !it.is_within_cluster());
-        }
-        if let Some(choice @ Choice { number, kept, .. }) = &self.choice
-            && choice.stops(&self.history)
-            && !self.fences.iter().any(Fence::is_within_cluster)
-        {
-            let split = Split::between(&self.history, kept);
-            self.fences.push(Fence { reason: Reason::Chosen(*number), split, ..Fence::recovered(own, own) });
-        }
-    }
-
-    /// Chooses this side over those with the same cluster id, if there are any.
-    fn choice_over(&self, others: &[Self], number: u32) -> Option<Choice> {
-        let (kept, earlier) = (self.history.clone(), self.choice.as_ref());
-        let histories = others.iter().map(|it| &it.history).chain(earlier.map(|it| &it.kept));
-        let first_own_entry = |it: &History| it.parts_at(&kept).and_then(|at| Some((at, it.mark_at(at)?)));
-        let mut dropped: Vec<_> =
-            histories.filter(|it| are_branches(it, &kept)).filter_map(first_own_entry).collect();
-        dropped.dedup();
-        dropped.extend(
-            earlier.iter().flat_map(|it| &it.dropped).filter(|(at, mark)| kept.mark_at(*at) != Some(*mark)),
-        );
-        dropped.truncate(FENCES_MAX);
-        (earlier.is_some() || !dropped.is_empty()).then_some(Choice { number, kept, dropped })
-    }
-
-    fn latest_choice(&self) -> Option<u32> {
-        let number = |it: &Fence| if let Reason::Chosen(number) = it.reason { Some(number) } else { None };
-        self.fences.iter().filter_map(number).chain(self.choice.as_ref().map(|it| it.number)).max()
     }
 
     fn descends_from(&self, cluster: ClusterId) -> bool {

@@ -54,6 +54,7 @@
 //! | `last-backup` | the last scheduled backup |
 //! | `leaders` | the leaders of the last 64 terms |
 //! | `old-leader` | the last term in which this server led while a member supported a later format |
+//! | `results` | a hash of the responses of each recent log entry, against which another build is checked |
 //! | `applied-by` | for each build, the last log index that it has applied, or may have applied before a crash |
 //! | `edited-scripts` | for each `replaces` line without `with`: the script's number, the replaced checksum and that of the text |
 //!

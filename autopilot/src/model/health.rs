@@ -134,6 +134,8 @@ pub enum HealthReason {
         /// What it reports.
         text: String,
     },
+    /// The server reports that it has begun to stop. By itself, that only makes it suspect.
+    Stopping,
 }
 
 impl HealthReason {
@@ -195,6 +197,7 @@ impl fmt::Display for HealthReason {
             }
             Self::NotReady { cause } => write!(f, "not ready: {cause}"),
             Self::LowDiskSpace { text } => write!(f, "low on disk space: {text}"),
+            Self::Stopping => f.write_str("it is stopping"),
         }
     }
 }

@@ -29,6 +29,9 @@ pub struct MemberReport {
     /// Why it cannot serve requests, if it cannot. That makes it unhealthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// Whether it has begun to stop. It may still vote, but it no longer counts for another server's stop or removal.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopping: bool,
     /// How much disk space is left, as text, if that is too little to take writes. That makes it unhealthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub low_disk_space: Option<String>,

@@ -13,6 +13,7 @@ async fn members(raft: &Raft) -> Result<ConfigurationState, ChangeError> {
         // These conditions are temporary.
         ReadError::Unconfirmed
         | ReadError::Quarantined
+        | ReadError::AwaitsChoice
         | ReadError::Overloaded
         | ReadError::WithinStateMachine => ChangeError::NotReady,
         ReadError::Stopped => ChangeError::Stopped,

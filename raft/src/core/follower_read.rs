@@ -169,7 +169,7 @@ impl RaftCore {
 
     /// Handles a follower's read index request like a local read.
     pub(super) fn on_read_index(&mut self, reply: ReplyToken) {
-        if self.queue_read(Reader::Peer(reply)) {
+        if !self.awaits_choice() && self.queue_read(Reader::Peer(reply)) {
             // The read waits until the follower learns the commit index, so send it now.
             self.announce_commit();
             self.replicate_to_all();

@@ -234,6 +234,8 @@ pub enum Refusal {
     InvalidTarget,
     /// The leadership transfer timed out. This server is still the leader.
     TransferFailed,
+    /// Another side is in use, so this one [waits](crate::fence#waiting-for-a-choice). Nothing was changed.
+    AwaitsChoice,
     /// Storage has failed. This server is out of service until it is restarted.
     StorageFailed,
 }
@@ -273,6 +275,7 @@ impl fmt::Display for Refusal {
             Self::NotVoter => f.write_str("this server is not a voter in the configuration"),
             Self::InvalidTarget => f.write_str("leadership can only be transferred to another voter"),
             Self::TransferFailed => f.write_str("leadership transfer timed out"),
+            Self::AwaitsChoice => f.write_str("another side is in use, so this one waits for an operator"),
             Self::StorageFailed => f.write_str("storage has failed; restart the server"),
         }
     }

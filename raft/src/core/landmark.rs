@@ -4,18 +4,21 @@
 //! a leader's first entry       │APm1│mark u32│mark of the previous entry's term u32│
 //! recorded acknowledgements    │APa1│(incarnation u64│index u64│length u16│server id ..)*│     in a barrier
 //! an undecided side            │APu1│cluster id u64│                                          in a barrier
+//! a wait                       │APw1│cluster id u64│(index u64│term u64│mark u32)?│           in a barrier
 //! ```
 //!
 //! Earlier releases and other implementations store and replicate them unread.
 
 use bytes::{Buf, BufMut, Bytes};
-use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId};
+use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId, Term};
 
 use super::message::{Entry, EntryKind};
+use crate::fence::Wait;
 
 const MARKS: &[u8] = b"APm1";
 const ACKNOWLEDGEMENTS: &[u8] = b"APa1";
 const UNDECIDED: &[u8] = b"APu1";
+const WAIT: &[u8] = b"APw1";
 /// The extensions of the commands that a cluster writes without any client: autopilot's ledger, and a node's control
 /// state and initial state.
 const MANAGEMENT: [&[u8]; 3] = [b"APLEDGR1", b"APc1", b"APi1"];
@@ -31,6 +34,28 @@ pub(super) fn encode_undecided(other: ClusterId) -> Bytes {
 pub(super) fn undecided(entry: &Entry) -> Option<ClusterId> {
     let mut rest = entry.extensions.strip_prefix(UNDECIDED).filter(|_| entry.kind == EntryKind::Barrier)?;
     rest.try_get_u64_le().ok().map(ClusterId)
+}
+
+pub(super) fn encode_wait(wait: Wait) -> Bytes {
+    let mut out = WAIT.to_vec();
+    out.put_u64_le(wait.other.0);
+    if let Some((at, (term, mark))) = wait.branch {
+        out.put_u64_le(at.0);
+        out.put_u64_le(term.0);
+        out.put_u32_le(mark);
+    }
+    out.into()
+}
+
+/// Returns the wait that an entry of the cluster `own` records.
+pub(super) fn wait(entry: &Entry, own: Option<ClusterId>) -> Option<Wait> {
+    let mut rest = entry.extensions.strip_prefix(WAIT).filter(|_| entry.kind == EntryKind::Barrier)?;
+    let other = ClusterId(rest.try_get_u64_le().ok()?);
+    let mut branch = || {
+        let (at, term) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
+        Some((LogIndex(at), (Term(term), rest.try_get_u32_le().ok()?)))
+    };
+    Some(Wait { own: own?, other, branch: branch() })
 }
 
 pub(super) fn encode_marks(own: u32, previous: u32) -> Bytes {

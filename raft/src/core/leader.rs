@@ -19,6 +19,7 @@ use raft_types::{EntryId, LogIndex, Server, ServerId, Time};
 
 use super::fetch::ReadAhead;
 use super::io::{Effect, Event, Outcome, Refusal, RequestId, Sequence};
+use super::landmark;
 use super::message::{Entry, EntryKind, ExpectedPeer, Features, Request};
 use super::progress::{Divergence, Mode, Progress, SentRequest};
 use super::quorum;
@@ -54,6 +55,12 @@ impl RaftCore {
     pub(super) fn on_propose(&mut self, request: RequestId, commands: Vec<(Bytes, Bytes)>) {
         if let Err(refusal) = self.may_append() {
             self.refuse(request, refusal);
+            return;
+        }
+        let is_write =
+            |(_, extensions): &(Bytes, Bytes)| landmark::is_client_write(&EntryKind::Command, extensions);
+        if self.awaits_choice() && commands.iter().any(is_write) {
+            self.refuse(request, Refusal::AwaitsChoice);
             return;
         }
         let count = commands.len() as u64;

@@ -126,7 +126,7 @@ impl RaftCore {
         let RoleState::Leader(leader) = &self.role else { return None };
         let revoked = self.lease.revoked || leader.transfer.is_some();
         let usable = self.config.lease_reads && leader.committed_in_term && !revoked;
-        if !usable || self.is_restore_pending() || self.disk_stalled() {
+        if !usable || self.is_restore_pending() || self.disk_stalled() || self.awaits_choice() {
             return None;
         }
         // hashicorp/raft obeys a delayed TimeoutNow, and the vote requests that follow override any promise.

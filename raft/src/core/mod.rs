@@ -556,9 +556,7 @@ impl RaftCore {
                 self.configurations.push(entry.id.index, configuration.clone());
                 self.notify_configuration();
             }
-            if let Some(other) = landmark::undecided(entry) {
-                self.leave_undecided(other);
-            }
+            self.observe_sides(entry);
         }
         self.log.extend(&entries);
         match &mut self.writes.pending().entries {
@@ -571,6 +569,7 @@ impl RaftCore {
     fn truncate_from(&mut self, index: LogIndex) {
         self.log.truncate_from(index);
         self.history.truncate_after(self.log.last());
+        self.integrity.client_write.take_if(|at| *at >= index);
         self.start_index = self.start_index.min(index.previous());
         self.configurations.truncate_from(index);
         self.writes.mark_entries(index);

@@ -20,7 +20,9 @@ pub(super) const READS_MAX: usize = 65_536;
 
 impl RaftCore {
     pub(super) fn on_read(&mut self, request: RequestId) {
-        if matches!(self.role, RoleState::Leader(_)) {
+        if self.awaits_choice() {
+            self.refuse(request, Refusal::AwaitsChoice);
+        } else if matches!(self.role, RoleState::Leader(_)) {
             self.on_verify_leader(request);
         } else {
             self.queue_follower_read(request);

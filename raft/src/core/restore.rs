@@ -64,6 +64,10 @@ impl RaftCore {
             self.refuse(request, refusal);
             return;
         }
+        if self.awaits_choice() {
+            self.refuse(request, Refusal::AwaitsChoice);
+            return;
+        }
         // A membership change may follow an uncommitted entry that only assigns the cluster id. A snapshot may not:
         // it would make that id permanent here, although the other servers may never commit it.
         let index = self.configuration_index();
@@ -143,6 +147,7 @@ impl RaftCore {
         self.restore.installed_index = last.index;
         self.restore.is_tentative = true;
         self.integrity.restored = last.index;
+        self.integrity.client_write = Some(last.index);
         self.notify_configuration();
         self.out.push(Effect::Restore { meta });
         let Some(leader) = self.leader_mut() else { return };

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use raft_types::{ClusterId, History, Incarnation, LogIndex, ServerId};
 
 use super::landmark;
-use super::message::EntryKind;
+use super::message::{Entry, EntryKind};
 use super::state::{MEMORY, RaftCore};
-use crate::fence::{self, Contact, Fence, Record, Side, Usage};
+use crate::fence::{self, Contact, Fence, LEADER_TASK, Record, Side, Usage};
 
 impl RaftCore {
     /// [Fences](crate::fence) this server, because a recovery has replaced its cluster. Nothing happens if `successor`
@@ -53,6 +53,12 @@ impl RaftCore {
         let usage = Usage {
             last_write: self.history.last_write(self.log.last().index),
             recent_write: self.recent_write(),
+            only_tasks_from: Some(
+                self.integrity
+                    .client_write
+                    .filter(|at| self.is_recent(*at))
+                    .map_or(LogIndex::ZERO, LogIndex::next),
+            ),
         };
         let undecided = self.undecided().collect();
         Side {
@@ -64,18 +70,33 @@ impl RaftCore {
             choice,
             usage,
             undecided,
+            waits: self.waits().copied().collect(),
             left,
         }
     }
 
     /// See [`Usage::recent_write`].
     pub(super) fn recent_write(&self) -> Option<LogIndex> {
-        let first_term = self.integrity.first_led_term?;
         let may_be_electing = self.now < self.integrity.had_leader_at + MEMORY * self.config.election_timeout;
-        let index =
-            self.history.last_write(self.commit).filter(|_| self.leader.is_some() || may_be_electing)?;
-        // A leader's term ends with its process, so nothing in these terms is from before all servers were down.
-        self.history.mark_at(index).is_none_or(|(term, _)| term >= first_term).then_some(index)
+        let index = self.history.last_write(self.commit)?;
+        ((self.leader.is_some() || may_be_electing) && self.is_recent(index)).then_some(index)
+    }
+
+    /// A leader's term ends with its process, so nothing in the terms that this process has seen led is from before all
+    /// servers were down.
+    fn is_recent(&self, index: LogIndex) -> bool {
+        let Some(first_term) = self.integrity.first_led_term else { return false };
+        self.history.mark_at(index).is_none_or(|(term, _)| term >= first_term)
+    }
+
+    fn waits(&self) -> impl Iterator<Item = &fence::Wait> {
+        self.integrity.record.waits.iter().filter(|it| it.concerns(self.cluster(), &self.history))
+    }
+
+    /// Whether this server [waits](crate::fence#waiting-for-a-choice) for an operator, because another side is in use.
+    #[must_use]
+    pub fn awaits_choice(&self) -> bool {
+        self.waits().next().is_some() && self.fence().is_none()
     }
 
     /// The other sides with which this one is [undecided](crate::fence).
@@ -86,11 +107,20 @@ impl RaftCore {
         self.integrity.record.undecided.iter().copied().filter(has_common_origin)
     }
 
-    /// Obeys the leader's record of an undecided side.
-    pub(super) fn leave_undecided(&mut self, other: ClusterId) {
-        if let Some(own) = self.cluster() {
+    /// Notes what an appended entry says about the sides.
+    pub(super) fn observe_sides(&mut self, entry: &Entry) {
+        if landmark::is_client_write(&entry.kind, &entry.extensions) {
+            if !entry.extensions.starts_with(LEADER_TASK) {
+                self.integrity.client_write = Some(entry.id.index);
+            }
+        } else if let Some((other, own)) = landmark::undecided(entry).zip(self.cluster()) {
             let Record { fences, undecided, .. } = &mut self.integrity.record;
             fence::leave_undecided(own, other, fences, undecided);
+        } else if let Some(wait) = landmark::wait(entry, self.cluster()) {
+            let mut side = self.side();
+            side.waits.push(wait);
+            side.drop_settled_waits();
+            self.integrity.record.waits = side.waits;
         }
     }
 
@@ -107,12 +137,15 @@ impl RaftCore {
     pub(super) fn adopt_fences(&mut self, side: Side) {
         let record = &mut self.integrity.record;
         let earlier = std::mem::replace(&mut record.undecided, side.undecided.clone());
+        let earlier_waits = std::mem::replace(&mut record.waits, side.waits.clone());
         (record.fences, record.choice) = (side.fences, side.choice);
         self.stop_if_fenced();
-        // The followers must know it even without meetings, or a restart of all servers would let the fence through.
-        for other in side.undecided.into_iter().filter(|it| !earlier.contains(it)) {
+        // The followers must know these even without meetings, or a restart of all servers would undo them.
+        let undecided = side.undecided.into_iter().filter(|it| !earlier.contains(it));
+        let waits = side.waits.into_iter().filter(|it| !earlier_waits.contains(it));
+        for news in undecided.map(landmark::encode_undecided).chain(waits.map(landmark::encode_wait)) {
             if self.may_append().is_ok() {
-                self.append_as_leader(EntryKind::Barrier, Bytes::new(), landmark::encode_undecided(other));
+                self.append_as_leader(EntryKind::Barrier, Bytes::new(), news);
                 self.replicate_to_all();
             }
         }

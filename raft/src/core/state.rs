@@ -261,6 +261,8 @@ pub(super) struct Integrity {
     /// The first term in which this process has known a leader. Writes from then on show that the side is in use.
     pub(super) first_led_term: Option<Term>,
     pub(super) had_leader_at: Time,
+    /// The last write that this process has appended, other than by a leader task.
+    pub(super) client_write: Option<LogIndex>,
 }
 
 /// A server that may belong to another side.

@@ -75,7 +75,10 @@ impl Actor {
     pub(super) async fn store_fence(&mut self) {
         let record = self.core.fence_record().clone();
         for other in self.core.undecided().filter(|it| !self.repair.stored_fence.0.undecided.contains(it)) {
-            tracing::error!(%other, "this cluster has split, and neither side is fenced; both serve until an operator chooses one");
+            tracing::error!(%other, "this cluster has split, and neither side is fenced; an operator must choose one");
+        }
+        if self.core.awaits_choice() && self.repair.stored_fence.0.waits.is_empty() {
+            tracing::error!("{}", ProposeError::AwaitsChoice);
         }
         let (snapshots, copy) = (Arc::clone(&self.snapshots), record.clone());
         let result = run_blocking(&self.jobs, move || snapshots.store_fence(&copy)).await;

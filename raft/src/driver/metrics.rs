@@ -80,9 +80,11 @@ pub struct Metrics {
     pub conflict: Option<LogIndex>,
     /// The servers that may belong to [another side](crate::fence): leaders that it ignores, and members that refuse it.
     pub rivals: Vec<Peer>,
-    /// The other sides that serve beside its own until an operator chooses, because a [fence](crate::fence) would have stopped
+    /// The other sides between which and its own only an operator decides, because a [fence](crate::fence) would have stopped
     /// a side in use.
     pub undecided: Vec<ClusterId>,
+    /// Whether it refuses clients until an operator [chooses](crate::fence#waiting-for-a-choice) between its side and another.
+    pub awaits_choice: bool,
     /// Whether it has recently come across another side with the same cluster id. Any member may belong to that.
     pub contested: bool,
     /// Whether a read of its log has taken longer than `disk_stall_limit`. It does not lead until that returns.
@@ -120,6 +122,7 @@ impl Metrics {
             self.conflict,
             &self.rivals,
             &self.undecided,
+            self.awaits_choice,
         );
         (leadership, members, faults, self.restored_index, self.has_cluster_state)
     }
@@ -291,6 +294,7 @@ pub(super) fn collect_metrics(
         conflict: core.conflict(),
         rivals: core.rivals().cloned().collect(),
         undecided: core.undecided().collect(),
+        awaits_choice: core.awaits_choice(),
         contested: core.is_contested(),
         log_read_stalled: core.is_fetch_stalled(),
         restored_index: core.restored_index(),

@@ -76,6 +76,12 @@ impl Actor {
                 {
                     client.refuse(ProposeError::NotLeader { leader: self.core.leader().cloned() });
                 }
+                // The core would refuse the whole batch, with the cluster's own commands.
+                Command::Propose { ref extensions, .. }
+                    if self.core.awaits_choice() && is_client_write(&EntryKind::Command, extensions) =>
+                {
+                    command.refuse(ProposeError::AwaitsChoice);
+                }
                 Command::Propose { ref extensions, .. }
                     if self.is_apply_overloaded() && is_client_write(&EntryKind::Command, extensions) =>
                 {

@@ -4,6 +4,7 @@ use super::*;
 
 mod combinations;
 mod in_use;
+mod waits;
 
 const ORIGIN: ClusterId = ClusterId::bootstrapped(7 << 32);
 const KNOWN: Contact = Contact::new(true, false);

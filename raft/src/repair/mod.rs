@@ -4,6 +4,7 @@
 
 #![allow(missing_docs, reason = "the remaining items are self-explanatory")]
 
+pub mod agreement;
 mod blocked;
 mod builds;
 mod doubt;

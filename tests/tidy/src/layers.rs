@@ -19,6 +19,7 @@ const LAYERS: &[Layer] = &[
         modules: &["core", "config", "Config", "fence"],
     },
     Layer { path: "raft/src/fence.rs", crates: &["raft_types", "serde"], modules: &[] },
+    Layer { path: "raft/src/fence", crates: &["raft_types", "serde"], modules: &[] },
     Layer {
         path: "raft/src/election",
         crates: &["raft_types", "rand", "serde", "thiserror", "tokio", "tokio_util", "tracing"],

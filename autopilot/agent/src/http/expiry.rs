@@ -71,6 +71,11 @@ fn is_dead(service: &Service, id: &str) -> bool {
 async fn expire(service: &Service, term: Term) -> bool {
     let Expired { sessions, delays } = {
         let mut timers = timers(service, term);
+        // No client can renew its session meanwhile, so the timers start again afterwards.
+        if service.node.raft().current_metrics().awaits_choice {
+            timers.clear();
+            return true;
+        }
         let sessions = service.store.sessions();
         let mut dead_cache = BTreeMap::new();
         let due = timers.due(&sessions, Instant::now(), |server| match dead_cache.get(server) {

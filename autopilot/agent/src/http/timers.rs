@@ -48,6 +48,12 @@ impl Timers {
         }
     }
 
+    /// Drops the timers that are still running.
+    pub(super) fn clear(&mut self) {
+        self.sessions.retain(|_, deadline| deadline.is_none());
+        self.delays.clear();
+    }
+
     /// Restarts a session's timer. Returns false if its expiry has been decided.
     pub(super) fn renew(&mut self, id: &str, ttl: Duration, now: Instant) -> bool {
         let deadline = now + ttl * TTL_FACTOR;

@@ -31,10 +31,10 @@ use crate::machine::migration::Stage;
 const PATH: &str = "/v1/agent/result";
 const ACCEPT_LOSS: &str = "/v1/operator/raft/accept-loss";
 /// The pauses between the questions about one entry double, within these limits.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+pub(super) const PAUSE_MIN: Duration = Duration::from_millis(1);
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A shorter wait, as for a server that restarts, is not worth an operator's attention.
-const REPORT_DELAY: Duration = Duration::from_secs(3);
+pub(super) const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long gossip may need to find the members after a start.
 const SEARCH_TIME: Duration = Duration::from_secs(10);
 const NAMED_REJECTIONS_MAX: usize = 512;
@@ -92,16 +92,14 @@ impl Response {
 }
 
 /// Runs until the server stops.
-pub(crate) async fn run(replica: Arc<Replica>) {
-    if replica.application.is_typed() {
-        let leaders = Leaders::load(&replica.config.data_dir).await;
-        let silence = Silence::default();
-        tokio::join!(
-            leaders.watch(&replica.raft),
-            silence.watch(&replica),
-            decide_all(&replica, &leaders, &silence)
-        );
-    }
+pub(super) async fn run(replica: &Replica) {
+    let leaders = Leaders::load(&replica.config.data_dir).await;
+    let silence = Silence::default();
+    tokio::join!(
+        leaders.watch(&replica.raft),
+        silence.watch(replica),
+        decide_all(replica, &leaders, &silence)
+    );
 }
 
 async fn decide_all(replica: &Replica, leaders: &Leaders, silence: &Silence) {
@@ -121,7 +119,8 @@ async fn decide_all(replica: &Replica, leaders: &Leaders, silence: &Silence) {
             },
             decision => {
                 if waiting_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_DELAY {
-                    report_wait(replica, &question, &decision);
+                    let missing = if let Decision::Missing(ids) = &decision { Some(ids) } else { None };
+                    report_wait(replica, question.index.log_index(), &question.reason, missing);
                 }
                 tokio::time::sleep(pause).await;
                 pause = PAUSE_MAX.min(pause * 2);
@@ -134,7 +133,8 @@ async fn decide_all(replica: &Replica, leaders: &Leaders, silence: &Silence) {
     }
 }
 
-/// Before a stop, lets a member take the results that only this server can tell, because it is the last of its build.
+/// Before a stop beside release 0.1.6, lets a member take the results that only this server can tell, because it is the last of
+/// its build. Without such a member, a quorum has every acknowledged result.
 pub(crate) async fn hand_over_results(Replica { application, cluster, halted, raft, .. }: &Replica) {
     if !application.is_typed() {
         return;
@@ -148,11 +148,11 @@ pub(crate) async fn hand_over_results(Replica { application, cluster, halted, ra
             let mut reports: FuturesUnordered<_> = live.map(|it| fetch(cluster, &it.id)).collect();
             let mut is_any_behind = false;
             while let Some(report) = reports.next().await {
-                let Some(Report { member, applied_index, .. }) = report else { continue };
+                let Some(Report { member, applied_index, records_results, .. }) = report else { continue };
                 if member.build == Some(application.build_id) || applied_index.is_none_or(|at| at >= last.0) {
                     return;
                 }
-                is_any_behind = true;
+                is_any_behind |= !records_results;
             }
             if !is_any_behind {
                 return;
@@ -182,7 +182,7 @@ pub(crate) async fn check_not_waiting(
             return Err(format!("this server {reason}"));
         }
         if Instant::now() > deadline {
-            let is_in_doubt = progress.doubts.open().is_some();
+            let is_in_doubt = progress.open_index().is_some();
             let reason = "this server waits for the other servers' results for an entry";
             return if is_in_doubt { Err(reason.to_owned()) } else { Ok(()) };
         }
@@ -268,22 +268,25 @@ async fn inquire(
 }
 
 /// Tells the operator if the wait may not end by itself.
-fn report_wait(Replica { cluster, progress, .. }: &Replica, question: &Question, decision: &Decision) {
-    let Decision::Missing(ids) = decision else {
+pub(super) fn report_wait(
+    Replica { cluster, progress, .. }: &Replica,
+    index: LogIndex,
+    reason: &str,
+    missing: Option<&BTreeSet<ServerId>>,
+) {
+    let Some(ids) = missing else {
         *progress.awaited.lock() = None;
         return;
     };
     let names = ids.iter().map(|id| cluster.name(id)).collect::<Vec<_>>().join(", ");
-    let index = question.index.log_index();
     let text = format!(
-        "cannot apply log index {index}: {}; clients may have got another result, which only the previous version on \
+        "cannot apply log index {index}: {reason}; clients may have got another result, which only the previous version on \
          {names} can tell; nothing is lost: start it there, or, to give that result up, run `autopilot operator raft \
-         accept-loss --index {index}` against this server",
-        question.reason
+         accept-loss --index {index}` against this server"
     );
     let mut awaited = progress.awaited.lock();
     // A recovery or an operator may have ended the wait meanwhile.
-    let is_open = progress.doubts.open().is_some_and(|it| it.index == question.index)
+    let is_open = progress.open_index() == Some(index)
         && index.0 > progress.loss_accepted_through.load(Ordering::Acquire);
     if is_open && awaited.as_ref() != Some(&text) {
         tracing::warn!("this server {text}");
@@ -305,19 +308,35 @@ async fn ask(cluster: &ClusterClient, id: &ServerId, index: CommandIndex) -> Opt
     Some(Response { id: id.clone(), result, format: None, details: None })
 }
 
-fn respond(Replica { application, cluster, raft, progress, .. }: &Replica, index: CommandIndex) -> Response {
+/// Whether this server's state counts.
+pub(super) fn is_able(Replica { progress, raft, .. }: &Replica) -> bool {
+    let metrics = raft.current_metrics();
+    Status::of_data(&metrics) == Status::Serving
+        && !metrics.storage_failed
+        && progress.blocked.lock().is_none()
+}
+
+/// Whether another member should wait for this one to apply the entry.
+pub(super) fn is_coming(Replica { progress, raft, .. }: &Replica, index: LogIndex) -> bool {
+    let is_migrating = progress.migrations.latest().is_some_and(|it| it.stage == Stage::Running);
+    let is_near = raft.current_metrics().last.index >= index || staleness(raft) <= STALENESS_MAX;
+    let is_stalled = progress.stall_reason.lock().is_some() || progress.awaited.lock().is_some();
+    is_migrating || (is_near && !is_stalled)
+}
+
+fn respond(
+    replica @ Replica { application, cluster, raft, progress, .. }: &Replica,
+    index: CommandIndex,
+) -> Response {
     // A rejection is recorded before the applied index moves, so that is read first.
     let metrics = raft.current_metrics();
     let is_applied = metrics.applied_index >= index.log_index();
-    let is_able = Status::of_data(&metrics) == Status::Serving && !metrics.storage_failed;
-    let is_migrating = progress.migrations.latest().is_some_and(|it| it.stage == Stage::Running);
-    let is_near = metrics.last.index >= index.log_index() || staleness(raft) <= STALENESS_MAX;
-    let is_stalled = progress.stall_reason.lock().is_some() || progress.awaited.lock().is_some();
+    let is_able = is_able(replica);
     let result = match progress.doubts.result(index) {
         _ if !is_able => MemberResult::Unable,
         Some(result) => result,
         None if is_applied => MemberResult::Passed,
-        None if is_migrating || (is_near && !is_stalled) => MemberResult::Behind,
+        None if is_coming(replica, index.log_index()) => MemberResult::Behind,
         None => MemberResult::Unable,
     };
     let unapplied = CommandIndex::first_in(metrics.applied_index.next());
@@ -341,7 +360,7 @@ fn accept_loss(Replica { config, progress, raft, .. }: &Replica, call: &Call) ->
         call.params.number("index")?.ok_or_else(|| ApiError::BadRequest("Missing index".to_owned()))?;
     let by = call.actor()?.to_string();
     let is_waiting = progress.awaited.lock().is_some();
-    let awaited = progress.doubts.open().filter(|_| is_waiting).map(|it| it.index.log_index().0);
+    let awaited = progress.open_index().filter(|_| is_waiting).map(|it| it.0);
     if awaited != Some(index) {
         let state = awaited.map_or("for no missing result".to_owned(), |at| format!("at log index {at}"));
         return Err(ApiError::Conflict(format!("{} waits {state}; nothing was changed", config.node_name)));
@@ -354,7 +373,7 @@ fn accept_loss(Replica { config, progress, raft, .. }: &Replica, call: &Call) ->
     Ok(Reply::json(call, &serde_json::json!({ "Through": through })))
 }
 
-pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
+pub(super) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
     let result = async |replica: Arc<Replica>, call: Arc<Call>| {
         let index = call.params.number("at")?.ok_or_else(|| ApiError::BadRequest("Missing at".to_owned()))?;
         Ok(Reply::json(&call, &respond(&replica, index.into())))

@@ -17,7 +17,6 @@ use raft::{LogIndex, ProposeError, Raft, ServerId};
 use tokio::time::Instant;
 
 use crate::cluster::client::ClusterClient;
-use crate::cluster::old_leader;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::builds;
 use crate::cluster::reports::fetch::{fetch, fetch_all};
@@ -26,7 +25,6 @@ use crate::machine::control::{ControlCommand, notes};
 use crate::machine::entries::INITIAL_STATE;
 use crate::machine::format_change::FormatChange;
 use crate::machine::migration::{Attempt, Stage};
-use crate::system::files;
 use crate::system::tasks::spawn_blocking;
 
 /// How long the first commands of a cluster wait for an initial voter that does not respond.
@@ -197,16 +195,9 @@ async fn raise(
     control.propose_encoded(entry).await.map(drop).map_err(|error| error.to_string())
 }
 
-/// Stores the revision that all members support, and whether this leader runs an old build. The next round repeats a failure.
-async fn record_deploy(replica: &Replica, others: &Reports) {
-    let Replica { application, config, control, raft, .. } = replica;
-    if others.iter().filter_map(|(_, report)| report.as_ref()).any(|it| it.format > application.format) {
-        let (data_dir, term) = (config.data_dir.clone(), raft.current_metrics().term);
-        if let Err(error) = files::unblock(move || old_leader::store(&data_dir, term)).await {
-            tracing::debug!(%error, "cannot record that this leader runs an old build");
-        }
-    }
-    if let Err(error) = notes::store_revision(control, builds::leader_meta(replica).revision).await {
+/// Stores the revision that all members support. The next round repeats a failure.
+async fn record_revision(replica: &Replica) {
+    if let Err(error) = notes::store_revision(&replica.control, builds::leader_meta(replica).revision).await {
         tracing::debug!(%error, "the revision is not stored yet");
     }
 }
@@ -336,7 +327,7 @@ impl Formats {
         let is_higher = |format: &u32| *format > progress.format();
         let known = last_reports(&replica.cluster);
         if application.is_durable {
-            record_deploy(replica, &known).await;
+            record_revision(replica).await;
         }
         *self.pending_warning.lock() = pending_warning(replica, &known);
         // A member may have been rolled back since its last report.

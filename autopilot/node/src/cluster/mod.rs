@@ -5,6 +5,7 @@
 
 pub mod read;
 
+pub(crate) mod agreement;
 pub(crate) mod client;
 pub(crate) mod disk_guard;
 pub(crate) mod doubts;

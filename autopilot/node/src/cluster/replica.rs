@@ -57,6 +57,7 @@ impl Replica {
             _ if metrics.storage_failed => Status::StorageFailed,
             status if status.awaits_choice() => status,
             _ if metrics.leader.is_none() && self.other_side.lock().is_some() => Status::Disputed,
+            _ if metrics.awaits_choice => Status::Waiting,
             _ if progress.unsupported().is_some() => Status::Unsupported,
             _ if progress.cannot_apply().is_some() => Status::Blocked,
             Status::Serving if metrics.log_read_stalled => {
@@ -71,6 +72,7 @@ impl Replica {
     pub(crate) fn explain_choice(&self) -> Option<String> {
         match self.status() {
             Status::Disputed => self.other_side.lock().as_deref().map(status::explain_dispute),
+            Status::Waiting => Some(status::explain_wait("this server")),
             _ => status::explain_data("this server", &self.raft.current_metrics()),
         }
     }

@@ -5,15 +5,19 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft::ServerId;
+use raft::{Raft, ServerId};
 use tokio::time::Instant;
 
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::fetch;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// How many election timeouts without a response make a member silent.
 const ELECTION_TIMEOUTS: u32 = 3;
+
+/// How long a member must fail to respond to be silent.
+pub(super) fn limit(raft: &Raft) -> Duration {
+    raft.reloadable_config().election_timeout * ELECTION_TIMEOUTS
+}
 
 /// When each member was first asked in vain.
 #[derive(Default)]
@@ -31,7 +35,7 @@ impl Silence {
 
     /// The current leader is never among them, because Raft hears from it.
     pub(super) fn silent(&self, Replica { raft, .. }: &Replica) -> BTreeSet<ServerId> {
-        let limit = raft.reloadable_config().election_timeout * ELECTION_TIMEOUTS;
+        let limit = limit(raft);
         let leader = raft.current_metrics().leader.as_ref().map(|it| it.id.clone());
         let since = self.0.lock();
         let silent = since.iter().filter(|(id, at)| at.elapsed() >= limit && Some(*id) != leader.as_ref());

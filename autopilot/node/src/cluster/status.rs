@@ -23,6 +23,8 @@ pub(crate) enum Status {
     },
     /// It has no leader, and has met another side that has one.
     Disputed,
+    /// Another side is in use, and no fence stops either.
+    Waiting,
     Unsupported,
     Blocked,
     Quarantined,
@@ -54,6 +56,7 @@ impl Status {
             Self::Fenced { .. } => "it is fenced: another side of its cluster continues",
             Self::Conflict { .. } => "its committed entries conflict with the leader's",
             Self::Disputed => "no leader, but another side of its cluster has one",
+            Self::Waiting => "another side of its cluster is in use; run operator raft keep",
             Self::Unsupported => "its build cannot apply the commands of the format in force",
             Self::Blocked => "it cannot apply a committed entry",
             Self::Quarantined => "its state differs from the cluster's",
@@ -69,7 +72,7 @@ impl Status {
 
     /// Whether an operator has to choose between this server's data and another side's.
     pub(crate) const fn awaits_choice(self) -> bool {
-        matches!(self, Self::Fenced { .. } | Self::Conflict { .. } | Self::Disputed)
+        matches!(self, Self::Fenced { .. } | Self::Conflict { .. } | Self::Disputed | Self::Waiting)
     }
 }
 
@@ -110,6 +113,15 @@ pub(crate) fn explain_dispute(other_side: &str) -> String {
     format!(
         "this server has met another side of its cluster, which has a leader: {other_side}{}{REPEAT}",
         choices("this server")
+    )
+}
+
+/// Explains [`Status::Waiting`]. `server` is how the text refers to this server.
+pub(crate) fn explain_wait(server: &str) -> String {
+    format!(
+        "{server} has met another side of its cluster that clients have written to, so its own side keeps its data and serves \
+         only stale reads; `autopilot snapshot save --stale FILE` saves a backup of either, and `autopilot operator raft keep` \
+         lets the side of the server that it is run against continue, even if the other is gone"
     )
 }
 

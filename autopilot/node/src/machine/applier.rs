@@ -1,8 +1,8 @@
-//! Decodes each command, gives it its [`Context`], and recognizes a result that is [in doubt](Doubt).
+//! Decodes each command, gives it its [`Context`], and settles the results of a batch with the other members.
 //!
 //! A command that cannot be decoded is never skipped. That would make this server's state diverge, and its next snapshot
 //! would hide the cause. So a server that meets a command from a newer version stops until it is upgraded. If the command is
-//! of an earlier format that its build no longer handles, the server copies another's state instead.
+//! of an earlier format that its build no longer handles, that counts as a rejection, which the others may overrule.
 
 use std::any::TypeId;
 use std::io;
@@ -15,13 +15,14 @@ use bytes::Bytes;
 use raft::core::Entry;
 use raft::repair::{Doubt, DoubtKind};
 
-use super::codec;
+use super::codec::{self, PortableHasher};
 use super::command_meta::{CommandMeta, LeaderMeta};
-use super::doubts::{Answer, Question};
+use super::doubts::Question;
 use super::durable::Rejection;
-use super::entries::{INITIAL_STATE, encode_response, error_response};
-use super::progress::{Progress, Unsupported};
+use super::entries::{INITIAL_STATE, REJECTED, encode_response, error_response};
+use super::progress::Progress;
 use super::replicated::{CommandIndex, Context, MissingApply};
+use super::settlement::{Cause, Settlement};
 use super::store::{Header, Store};
 use crate::config::application::Application;
 
@@ -46,42 +47,36 @@ pub(super) struct Applier {
     /// The time and the index of the last command.
     pub(super) unix_ms: u64,
     index: CommandIndex,
-    /// No member has rejected a command between the last doubted acceptance and this one.
-    accepted_through: CommandIndex,
+    responses: PortableHasher,
+    pub(super) settlement: Settlement,
 }
 
-/// Why this server's result for a command may not be the cluster's.
-enum Cause {
-    /// This build cannot decode it.
-    Unreadable(String),
-    /// This build requires a later format for it.
-    Format(String),
-    Schema(String),
-    Data(String),
-    Budget,
-    /// It is within the budget of this build's meter, which is not the leader's.
-    OtherMeter,
-    /// Another build has applied it here.
-    Replay,
+/// What a command has returned.
+struct Applied {
+    response: Bytes,
+    /// A hash of the response, or [`REJECTED`].
+    result: u64,
+    /// Set if another build may have had another result.
+    cause: Option<Cause>,
 }
 
-/// A command whose result is in doubt.
-pub(super) struct Doubted {
-    cause: Cause,
-    question: Question,
-    /// `None` if the command has yet to be applied.
-    response: Option<Bytes>,
-}
-
-enum Step {
-    Done(Bytes),
-    Doubted(Box<Doubted>),
+impl Applied {
+    fn failed(reason: &str, cause: Option<Cause>) -> Self {
+        Self { response: error_response(reason), result: REJECTED, cause }
+    }
 }
 
 impl Applier {
     pub(super) fn new(progress: Arc<Progress>, build: Build) -> Self {
-        let index = CommandIndex::default();
-        Self { progress, build, unix_ms: 0, index, accepted_through: index }
+        let settlement = Settlement::new(Arc::clone(&progress), build.id);
+        Self {
+            progress,
+            build,
+            unix_ms: 0,
+            index: CommandIndex::default(),
+            responses: PortableHasher::default(),
+            settlement,
+        }
     }
 
     pub(super) fn header(&self) -> Header {
@@ -90,7 +85,7 @@ impl Applier {
 
     pub(super) fn reset(&mut self, header: Header) {
         self.index = CommandIndex::default();
-        self.accepted_through = self.index;
+        self.settlement = Settlement::new(Arc::clone(&self.progress), self.build.id);
         self.unix_ms = header.unix_ms;
         self.progress.is_initialized.store(header.is_initialized, Ordering::Release);
     }
@@ -99,85 +94,74 @@ impl Applier {
         format!("command {} at log index {}", self.index, self.index.log_index())
     }
 
-    /// Applies the commands up to the first whose result is in doubt, which it returns.
-    pub(super) fn apply_until_doubt<S: Store>(
-        &mut self,
-        target: &mut S::Target,
-        commands: &[Entry],
-        responses: &mut Vec<Bytes>,
-    ) -> io::Result<Option<Box<Doubted>>> {
-        for entry in commands {
-            match self.apply::<S>(target, entry)? {
-                Step::Done(response) => responses.push(response),
-                Step::Doubted(doubted) => return Ok(Some(doubted)),
-            }
-        }
-        Ok(None)
-    }
-
-    /// Asks the members, and fails unless this server may go on. Returns the response, if the command has been applied.
-    pub(super) fn settle(&mut self, doubted: Doubted) -> io::Result<Option<Bytes>> {
-        let Doubted { cause, question, response } = doubted;
-        let progress = &self.progress;
-        let is_accepted = match progress.ask(&question)? {
-            Answer::Block { is_accepted } => is_accepted,
-            Answer::Stands { through } => {
-                match cause {
-                    Cause::OtherMeter => {
-                        self.accepted_through = through;
-                        progress.doubts.record_acceptance(self.index);
-                    }
-                    Cause::Replay => {
-                        tracing::warn!("replaying the log with this build, although {}", question.reason);
-                        progress.runs.forget();
-                        // The command gets the same index when it is applied.
-                        self.index = (self.index.get() - 1).into();
-                    }
-                    _ => {}
-                }
-                return Ok(response);
+    /// Fails if another build has applied one of these commands to a database that is lost, unless this one may do it again.
+    /// Equal responses would not show that the effects are equal.
+    pub(super) fn check_replay(&self, commands: &[Entry]) -> io::Result<()> {
+        let runs = &self.progress.runs;
+        let is_foreign = |it: &&Entry| it.extensions != INITIAL_STATE && runs.is_foreign(it.id.index);
+        let Some(Entry { id, .. }) = commands.iter().find(is_foreign) else { return Ok(()) };
+        let (kind, reason) = match runs.is_unrecorded(id.index) {
+            true => (
+                DoubtKind::UnprovenReplay,
+                "an earlier release may have applied it, and the database is lost",
+            ),
+            false => {
+                (DoubtKind::Replay, "another build has applied it, and the database has lost its effect")
             }
         };
-        // Without a recorded acceptance, the member may have rejected the data too.
-        if matches!(cause, Cause::Format(_) | Cause::Schema(_))
-            || (matches!(cause, Cause::Data(_)) && is_accepted)
-        {
-            let (format, is_declared) = (progress.format(), matches!(cause, Cause::Format(_)));
-            *progress.unsupported.lock() =
-                Some(Unsupported { format, reason: question.reason.clone(), is_declared });
-        }
-        Err(progress.block(self.index.log_index(), &question.reason))
+        let (index, doubt) = (CommandIndex::first_in(id.index), Doubt::new(kind, id.term, false));
+        self.progress.confirm(&Question { index, doubt, meter: None, reason: reason.to_owned() })?;
+        tracing::warn!("replaying the log with this build, although {reason}");
+        runs.forget();
+        Ok(())
     }
 
-    fn apply<S: Store>(&mut self, target: &mut S::Target, entry: &Entry) -> io::Result<Step> {
+    /// The response is tentative until the batch is settled.
+    pub(super) fn apply<S: Store>(&mut self, target: &mut S::Target, entry: &Entry) -> io::Result<Bytes> {
         if entry.extensions == INITIAL_STATE {
-            return Ok(Step::Done(Bytes::new()));
+            return Ok(Bytes::new());
         }
         let shares_entry = self.index.log_index() == entry.id.index;
         self.index =
             if shares_entry { (self.index.get() + 1).into() } else { CommandIndex::first_in(entry.id.index) };
+        let (rest, meta) = CommandMeta::split(&entry.extensions);
+        let leader = LeaderMeta::decode(rest);
         // After a panic the server stops, and the next start rebuilds the state.
-        catch_unwind(AssertUnwindSafe(|| self.decode_and_apply::<S>(target, entry))).unwrap_or_else(|panic| {
+        let applied =
+            catch_unwind(AssertUnwindSafe(|| self.decode_and_apply::<S>(target, entry, meta, leader)));
+        let Applied { response, result, cause } = applied.unwrap_or_else(|panic| {
             match panic.downcast_ref::<MissingApply>() {
                 // It has changed nothing, on any server.
                 Some(missing) if missing.state == TypeId::of::<S::Target>() => {
-                    Ok(Step::Done(error_response(&missing.message)))
+                    Ok(Applied::failed(&missing.message, None))
                 }
                 _ => Err(self.progress.panicked(&self.location(), &*panic, S::IS_ON_DISK)),
             }
-        })
+        })?;
+        self.settlement.add(entry, leader, result);
+        if let Some(cause) = cause {
+            // The proposer has checked the format too, but the restore of a backup may have overtaken it.
+            let is_own_format = matches!(cause, Cause::Format(_)) && self.is_same_build(meta);
+            let is_author = is_own_format || leader.build_id == self.build.id;
+            self.settlement.doubt(cause, self.index, entry.id.term, is_author, leader.meter);
+        }
+        Ok(response)
     }
 
-    fn decode_and_apply<S: Store>(&mut self, target: &mut S::Target, entry: &Entry) -> io::Result<Step> {
+    fn is_same_build(&self, meta: Option<CommandMeta>) -> bool {
+        meta.is_some_and(|meta| meta.build_id == self.build.id)
+    }
+
+    fn decode_and_apply<S: Store>(
+        &mut self,
+        target: &mut S::Target,
+        entry: &Entry,
+        meta: Option<CommandMeta>,
+        leader: LeaderMeta,
+    ) -> io::Result<Applied> {
         let (index, format) = (self.index, self.progress.format());
-        let (rest, meta) = CommandMeta::split(&entry.extensions);
-        let mut leader = LeaderMeta::decode(rest);
-        if S::IS_ON_DISK && self.progress.runs.is_foreign(entry.id.index) {
-            return Ok(self.doubt(Cause::Replay, entry, leader, None));
-        }
         // A command from the same build needs no check for unknown fields.
-        let is_same_build = meta.is_some_and(|meta| meta.build_id == self.build.id);
-        let decoded = if is_same_build {
+        let decoded = if self.is_same_build(meta) {
             codec::decode(&entry.data)
         } else {
             self.progress.has_other_build.store(true, Ordering::Release);
@@ -187,8 +171,7 @@ impl Applier {
             Ok(command) => command,
             Err(error) if format < self.build.format => {
                 let reason = format!("this build cannot decode a command of format {format} ({error})");
-                let response = Some(error_response(&reason));
-                return Ok(self.doubt(Cause::Unreadable(reason), entry, leader, response));
+                return Ok(Applied::failed(&reason, Some(Cause::Unreadable(reason.clone()))));
             }
             // Skipping it would make this replica differ from the others for ever.
             Err(error) => {
@@ -199,12 +182,7 @@ impl Applier {
             }
         };
         if let Err(reason) = self.progress.check_format(S::required_format(&command)) {
-            // The proposer has checked the format too, but the restore of a backup may have overtaken it.
-            if is_same_build {
-                leader.build_id = self.build.id;
-            }
-            let response = Some(error_response(&reason));
-            return Ok(self.doubt(Cause::Format(reason), entry, leader, response));
+            return Ok(Applied::failed(&reason, Some(Cause::Format(reason.clone()))));
         }
         let LeaderMeta { budget, revision, .. } = leader;
         self.progress.lacks_budget.store(budget.is_none(), Ordering::Relaxed);
@@ -214,30 +192,27 @@ impl Applier {
             Context { index, term: entry.id.term, format, time: time_of(self.unix_ms), budget, revision };
         let response = S::apply(target, command, &context)?;
         let rejection = S::rejection(&response, &context);
-        let response = encode_response(&response, meta.map(|_| index));
+        let (response, hash) = encode_response(&response, meta.map(|_| index), &self.responses);
         if let Some(recording) = &self.progress.recording {
             recording.lock().push(&entry.data, context, &response);
         }
         let is_rejected = rejection.is_some();
-        if let Some(cause) = self.cause_of_doubt(rejection, leader) {
-            return Ok(self.doubt(cause, entry, leader, Some(response)));
-        }
-        if is_rejected {
+        let cause = self.cause_of_doubt(rejection, leader);
+        if cause.is_none() && is_rejected {
             self.progress.doubts.record_rejection(index);
-        } else if S::IS_ON_DISK {
+        } else if cause.is_none() && S::IS_ON_DISK {
             self.progress.doubts.record_acceptance(index);
         }
-        Ok(Step::Done(response))
+        Ok(Applied { response, result: if is_rejected { REJECTED } else { hash }, cause })
     }
 
-    /// Returns `None` if every member gets this result for the applied command.
+    /// Returns `None` if this result may count although no member has a record of the entry.
     fn cause_of_doubt(&self, rejection: Option<Rejection>, leader: LeaderMeta) -> Option<Cause> {
         let is_author = leader.build_id == self.build.id;
         // Without a declared meter, it is unknown whether two builds count alike.
         let is_same_meter = leader.meter.zip(self.build.meter).map(|(theirs, own)| theirs == own);
         let Some(rejection) = rejection else {
-            let may_be_over = is_same_meter == Some(false) && leader.budget.is_some();
-            return (may_be_over && self.index > self.accepted_through).then_some(Cause::OtherMeter);
+            return (is_same_meter == Some(false) && leader.budget.is_some()).then_some(Cause::OtherMeter);
         };
         let is_pending = self.progress.format() < self.build.format;
         let is_upgrading = is_pending && (!is_author || leader.has_other_builds);
@@ -249,35 +224,6 @@ impl Applier {
             Rejection::Data(reason) if is_upgrading => Some(Cause::Data(reason)),
             _ => None,
         }
-    }
-
-    fn doubt(&self, cause: Cause, entry: &Entry, leader: LeaderMeta, response: Option<Bytes>) -> Step {
-        let format = self.progress.format();
-        let misfit =
-            |why| format!("a command of this build does not fit the schema of format {format} ({why})");
-        let (kind, reason) = match &cause {
-            Cause::Unreadable(reason) | Cause::Format(reason) => (DoubtKind::Build, reason.clone()),
-            Cause::Schema(why) => (DoubtKind::Build, misfit(why)),
-            Cause::Data(why) => {
-                (DoubtKind::Data, format!("this build rejects a command of format {format} ({why})"))
-            }
-            Cause::Budget => (DoubtKind::Build, "a command is over its budget with this build".to_owned()),
-            Cause::OtherMeter => (
-                DoubtKind::Acceptance,
-                "this build accepts a command that the others have rejected".to_owned(),
-            ),
-            Cause::Replay if self.progress.runs.is_unrecorded(entry.id.index) => (
-                DoubtKind::UnprovenReplay,
-                "an earlier release may have applied it, and the database is lost".to_owned(),
-            ),
-            Cause::Replay => (
-                DoubtKind::Replay,
-                "another build has applied it, and the database has lost its effect".to_owned(),
-            ),
-        };
-        let doubt = Doubt::new(kind, entry.id.term, leader.build_id == self.build.id);
-        let question = Question { index: self.index, doubt, meter: leader.meter, reason };
-        Step::Doubted(Box::new(Doubted { cause, question, response }))
     }
 }
 

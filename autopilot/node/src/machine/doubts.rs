@@ -1,37 +1,30 @@
-//! Records this server's results, and holds the apply thread at one that is [in doubt](Doubt) until the other members
+//! Records this server's rejections, and holds the apply thread at a result that is [in doubt](Doubt) until the other members
 //! have been asked.
 //!
-//! A server asks the others about an entry if:
-//! * it rejects a migration, or its build came after that change of format;
-//! * its format is pending, and it cannot decode a command, or rejects it for a reason other than a rule of the application;
-//! * the leader had another [meter](crate::Durable::meter);
-//! * another build may have applied the entry here, and the database is lost.
+//! That concerns a migration, and the replay of a log whose database is lost. It concerns a command only if no member has a
+//! [record](super::results) of its entry, as beside release 0.1.6, and then only if:
+//! * its format is pending, and it cannot be decoded, or is rejected for a reason other than a rule of the application;
+//! * or the leader had another [meter](crate::Durable::meter).
 //!
-//! If a member has recorded the same result, the server continues. If a member is past the entry without that record, the
-//! server is blocked and copies that member's state; repeated copies take at most a tenth of the time.
+//! If a member has the same result, the server continues. If a member is past the entry without it, the server is blocked and
+//! copies that member's state; repeated copies take at most a tenth of the time.
 //!
 //! # One success outweighs any number of rejections
 //! A rejection may come from one server's build or file, whereas a success may have been acknowledged to a client. So no
 //! majority decides between the two: the servers that reject copy the one that succeeded. Each server records its last 16,384
 //! rejections in its checkpoint, so that a restart causes no needless copy.
 //!
-//! If no member has recorded a result, a rejection counts once a quorum has responded, and so has every server that may have
+//! If no member has a result, a rejection counts once a quorum has responded, and so has every server that may have
 //! acknowledged the entry. Those are the leaders from the entry's term on, or every voter if one of them is unknown. A server
 //! that crashed and came back with another build may have lost its result, so its response does not count.
 //!
 //! Ordinary commands get rejections by the data, so those never wait for an operator. Every response counts for them, and no
-//! server that has been silent for three election timeouts is awaited. If the new build violates a constraint that the old one
-//! kept, and the old leader dies with the only result, the others lack that write. The leader keeps its state if it returns.
-//!
-//! Each rejection during an upgrade costs a round trip. The last server of a build delays its orderly stop by up to 10 s, until
-//! another has its results.
-//!
-//! An acceptance under another meter waits only for the servers that respond, because it loses no acknowledged write. If a
-//! server that was down gets another result, the next comparison of the replicas finds it.
+//! server that has been silent for three election timeouts is awaited. An acceptance under another meter waits only for the
+//! servers that respond, because it loses no acknowledged write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use parking_lot::{Condvar, Mutex};
@@ -46,7 +39,22 @@ use super::replicated::CommandIndex;
 const REJECTION: &[u8] = b"APr1";
 /// A member that asks about an older rejection copies the state.
 const REJECTIONS_MAX: usize = 16_384;
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A server that stops still applies what is committed, before its last snapshot.
+const STOP_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Ends the apply thread's wait for the members, soon after the server has begun to stop.
+pub(super) struct Patience<'a>(&'a CancellationToken, Option<Instant>);
+
+impl<'a> Patience<'a> {
+    pub(super) const fn new(stopping: &'a CancellationToken) -> Self {
+        Self(stopping, None)
+    }
+
+    pub(super) fn has_ended(&mut self) -> bool {
+        self.0.is_cancelled() && self.1.get_or_insert_with(Instant::now).elapsed() >= STOP_PATIENCE
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Question {
@@ -82,6 +90,8 @@ struct State {
     changed: BTreeSet<CommandIndex>,
     /// The first and the last command that this process has applied, and for which `rejected` is complete.
     applied: Option<(CommandIndex, CommandIndex)>,
+    /// The results in the current batch that are in doubt.
+    deferred: BTreeMap<CommandIndex, MemberResult>,
     /// As of the last applied entry.
     voters: BTreeSet<ServerId>,
     /// Where the apply thread waits.
@@ -90,11 +100,27 @@ struct State {
 }
 
 impl Doubts {
-    /// No member is asked until the result is dropped. A recovery makes this server's results the cluster's.
-    pub(crate) fn decide_alone(&self) -> Arc<()> {
+    pub(super) fn decide_alone(&self) -> Arc<()> {
         let guard = Arc::clone(&self.recovery);
         self.answered.notify_one();
         guard
+    }
+
+    pub(super) fn is_deciding_alone(&self) -> bool {
+        Arc::strong_count(&self.recovery) > 1
+    }
+
+    pub(super) fn defer(&self, index: CommandIndex, doubt: &Doubt) {
+        self.state.lock().deferred.insert(index, doubt.result());
+    }
+
+    /// Records that a deferred result counts.
+    pub(super) fn confirm(&self, index: CommandIndex) {
+        let mut state = self.state.lock();
+        match state.deferred.remove(&index) {
+            Some(MemberResult::InDoubt { .. }) => state.reject(index),
+            _ => state.accept(index),
+        }
     }
 
     pub(super) fn set_voters(&self, configuration: &Configuration) {
@@ -106,7 +132,7 @@ impl Doubts {
     }
 
     pub(super) fn record_acceptance(&self, index: CommandIndex) {
-        self.state.lock().applied.get_or_insert((index, index)).1 = index;
+        self.state.lock().accept(index);
     }
 
     /// Takes the recorded rejections out of a stored checkpoint.
@@ -146,8 +172,9 @@ impl Doubts {
         };
         state.open = Some(question);
         self.opened.notify_one();
-        while state.open.is_some() && !stopping.is_cancelled() {
-            if Arc::strong_count(&self.recovery) > 1 {
+        let mut patience = Patience::new(stopping);
+        while state.open.is_some() && !patience.has_ended() {
+            if self.is_deciding_alone() {
                 state.close(alone);
             } else {
                 self.answered.wait_for(&mut state, STOP_POLL_INTERVAL);
@@ -184,6 +211,9 @@ impl Doubts {
         if state.rejected.contains(&index) {
             return Some(MemberResult::Rejected);
         }
+        if let Some(result) = state.deferred.get(&index) {
+            return Some(*result);
+        }
         if state.applied.is_some_and(|(first, last)| (first..=last).contains(&index)) {
             return Some(MemberResult::Accepted);
         }
@@ -202,6 +232,11 @@ impl Doubts {
 }
 
 impl State {
+    fn accept(&mut self, index: CommandIndex) {
+        let (_, last) = self.applied.get_or_insert((index, index));
+        *last = index.max(*last);
+    }
+
     fn reject(&mut self, index: CommandIndex) {
         self.rejected.insert(index);
         self.changed.insert(index);

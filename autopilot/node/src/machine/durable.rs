@@ -165,8 +165,8 @@ pub trait Durable: Send + Sync + 'static {
         None
     }
 
-    /// Recognizes a response that rejects its command. The node records that for the other servers. During an upgrade, it
-    /// asks them before a rejection counts that another build may not share.
+    /// Recognizes a response that rejects its command. When builds compare their responses, any two rejections are the same
+    /// result. Its kind matters only for a command whose result no server has recorded.
     fn rejection(response: &Self::Response, context: &Context) -> Option<Rejection> {
         let _ = (response, context);
         None
@@ -193,7 +193,7 @@ pub enum Rejection {
     Data(String),
     /// It needs more than [`Context::budget`].
     Budget,
-    /// A rule of the application forbids it. That always counts.
+    /// A rule of the application forbids it. That counts unless a server has recorded another result.
     Application,
 }
 

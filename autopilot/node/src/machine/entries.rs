@@ -12,26 +12,30 @@ use std::io;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::codec;
+use super::codec::{self, PortableHasher};
 use super::replicated::CommandIndex;
 
 /// The extensions of the entry that holds the initial state.
 pub(crate) const INITIAL_STATE: &[u8] = b"APi1";
 pub(super) const NO_VALUE: u8 = 0xc1;
 
+/// Any two rejections are the same result, whatever their texts.
+pub(super) const REJECTED: u64 = 0;
+/// How `Result::Err` begins.
+const ERR: &[u8] = b"\x81\xa3Err";
+
+/// Also returns the result by which the members compare the response.
 pub(super) fn encode_response<R: serde::Serialize + DeserializeOwned>(
     response: &R,
     index: Option<CommandIndex>,
-) -> Bytes {
-    match codec::encode_checked(response) {
-        Ok(mut bytes) => {
-            if let Some(index) = index {
-                bytes.extend_from_slice(&index.get().to_le_bytes());
-            }
-            bytes.into()
-        }
-        Err(error) => error_response(&error.to_string()),
-    }
+    hasher: &PortableHasher,
+) -> (Bytes, u64) {
+    let encoded = codec::encode_checked(response).and_then(|mut bytes| {
+        let result = if bytes.starts_with(ERR) { REJECTED } else { hasher.response(response, &bytes)? };
+        bytes.extend(index.iter().flat_map(|it| it.get().to_le_bytes()));
+        Ok((bytes.into(), result))
+    });
+    encoded.unwrap_or_else(|error| (error_response(&error.to_string()), REJECTED))
 }
 
 /// The proposer gets an error, and the cluster keeps running.

@@ -47,7 +47,7 @@ const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
 
-/// Gets a database's state, and its last entry, before a snapshot replaces it.
+/// Gets the state, and its last entry, before a snapshot replaces it.
 pub(crate) type BeforeRestore = Box<dyn Fn(&dyn StateMachine, EntryId) + Send>;
 
 pub(crate) struct Envelope<M> {
@@ -152,6 +152,7 @@ impl<M: Migrate> Envelope<M> {
 
     fn apply_control(&mut self, entry: &Entry) -> io::Result<Bytes> {
         let index = entry.id.index;
+        self.inner.get_mut().settle()?;
         if let Some(change) = FormatChange::decode(&entry.data) {
             return self.raise_format(entry.id, change);
         }
@@ -259,6 +260,7 @@ impl<M: Migrate> StateMachine for Envelope<M> {
             }
             self.uncommitted = run.last().map(|entry| entry.id);
         }
+        self.inner.get_mut().settle()?;
         if let Some(last) = commands.last().filter(|_| !self.has_checkpoints) {
             self.publish(last.id.index);
         }
@@ -334,6 +336,9 @@ impl<M: Migrate> StateMachine for Envelope<M> {
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
         let control = self.adopt(read_prefix(snapshot)?)?;
+        if let Some(last) = self.uncommitted.filter(|_| !self.has_checkpoints) {
+            (self.before_restore)(self, last);
+        }
         self.inner.restore(snapshot)?;
         if let Some(revision) = notes::revision(&control) {
             self.progress.revision.store(revision, Ordering::Relaxed);
@@ -345,6 +350,8 @@ impl<M: Migrate> StateMachine for Envelope<M> {
         self.progress.format_index.store(0, Ordering::Release);
         self.progress.has_other_build.store(false, Ordering::Release);
         self.progress.doubts.forget();
+        self.progress.results.forget();
+        self.progress.index.store(0, Ordering::Release);
         self.progress.loss_accepted_through.store(0, Ordering::Release);
         self.stored_revision = 0;
         *self.progress.blocked.lock() = None;

@@ -11,7 +11,9 @@ use super::on_disk::rows;
 use super::progress::Progress;
 use super::replicated::{Context, Replicated};
 use super::store::{Access, Header, Store, TypedState};
-use crate::machine::codec::{self, Encoded, Encoder, SequenceOrder, UnverifiedEncoding};
+use crate::machine::codec::{
+    self, Captured, Encoded, Encoder, PortableHasher, SequenceOrder, UnverifiedEncoding,
+};
 
 const TRAILER: &[u8] = b"APt1";
 
@@ -34,6 +36,7 @@ impl<S: Replicated> Access<S::Command, S> for S {
 pub(crate) struct MemoryStore<S> {
     state: Arc<RwLock<S>>,
     encoder: Arc<Encoder<S>>,
+    hasher: Arc<PortableHasher>,
     progress: Arc<Progress>,
     data_dir: PathBuf,
 }
@@ -42,7 +45,13 @@ impl<S: Replicated> MemoryStore<S> {
     pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>, data_dir: &Path) -> Self {
         state.write().after_load();
         progress.restart_recording(|| codec::encode(&*state.read()));
-        Self { state, encoder: Arc::default(), progress, data_dir: data_dir.to_owned() }
+        Self {
+            state,
+            encoder: Arc::default(),
+            hasher: Arc::default(),
+            progress,
+            data_dir: data_dir.to_owned(),
+        }
     }
 
     fn decode(&self, bytes: &Encoded<'_>) -> io::Result<S> {
@@ -151,6 +160,12 @@ impl<S: Replicated> Store for MemoryStore<S> {
         self.capture(|state| {
             state.digest().map_or_else(|| codec::replica_digest(state).map_err(io::Error::other), Ok)
         })
+    }
+
+    fn portable_digest(&self) -> Option<Digester> {
+        let (empty, hasher) = (Encoded::in_directory(&self.data_dir), Arc::clone(&self.hasher));
+        let captured = self.capture(|state| Captured::new(state, empty));
+        Some(Box::new(move || hasher.state::<S>(&captured()?)))
     }
 }
 

@@ -35,6 +35,11 @@ pub(crate) type Outcome = Option<Result<(), String>>;
 
 /// An application's state machine.
 pub(crate) trait Migrate: StateMachine {
+    /// Fails unless the responses since the last call are the cluster's. They must be neither sent nor committed before.
+    fn settle(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Runs between two commits.
     fn migrate(&mut self, _: Migration) -> io::Result<Outcome> {
         Ok(None)

@@ -12,6 +12,7 @@
 //! | a typed command and its response; its trailer; several commands in one entry | `entries`; `command_meta`; `packed` |
 //! | a typed value, and the flag for a field that has its default | `codec`, `codec::msgpack` |
 //! | a typed state in a snapshot, and its header | `in_memory`, `on_disk::rows`, `store` |
+//! | the results of recent entries | `result_file` |
 //! | a database's own records in the checkpoint | `on_disk::checkpoint` |
 //! | control commands, a change of format, the scripts that ran, notes | `control`, `format_change`, `control::state`, `control::notes` |
 
@@ -29,6 +30,9 @@ pub(crate) mod migration;
 pub(crate) mod on_disk;
 pub(crate) mod packed;
 pub(crate) mod progress;
+pub(crate) mod result_file;
+pub(crate) mod results;
+pub(crate) mod settlement;
 pub(crate) mod store;
 pub(crate) mod typed;
 pub(crate) mod work;

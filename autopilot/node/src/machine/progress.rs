@@ -2,14 +2,16 @@
 
 use std::any::Any;
 use std::io;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use autopilot::Finding;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::LogIndex;
 use raft::repair::Blocked;
+use raft::repair::agreement::Ruling;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +19,7 @@ use super::doubts::{Answer, Doubts, Question};
 use super::migration::Migrations;
 use super::pauses::Pauses;
 use super::replicated::{Context, MissingApply};
+use super::results::{Outcome, Results};
 use super::runs::Runs;
 use crate::machine::work::Work;
 use crate::system::notes;
@@ -51,7 +54,14 @@ pub(crate) struct Progress {
     /// Up to this log index, an operator has given up such results.
     pub(crate) loss_accepted_through: AtomicU64,
     pub(crate) unsupported: Mutex<Option<Unsupported>>,
+    pub(crate) results: Results,
     pub(crate) doubts: Doubts,
+    /// Whether the state must be set aside before a snapshot replaces it.
+    pub(crate) keeps_old_state: AtomicBool,
+    /// Until then, each digest of a state in memory is followed by a portable one, which omits default values.
+    pub(crate) portable_digests_until: Mutex<Option<Instant>>,
+    /// That of the latest digest.
+    pub(crate) portable_digest: Mutex<Arc<OnceLock<u64>>>,
     pub(crate) runs: Runs,
     /// The last entry that changed the format, or tried to. The entries up to it must not be applied again.
     pub(crate) format_index: AtomicU64,
@@ -109,11 +119,35 @@ impl Progress {
 
     /// Waits for the other members' results. Fails if the server stops first.
     pub(super) fn ask(&self, question: &Question) -> io::Result<Answer> {
+        self.wait_for_members(|| self.doubts.ask(question.clone(), &self.stopping))
+    }
+
+    /// Like [`Progress::ask`]. Returns the rulings on the first of these.
+    pub(super) fn ask_about_results(&self, outcomes: &[Outcome]) -> io::Result<Vec<Ruling>> {
+        let in_recovery = || match outcomes[0].index.0 <= self.loss_accepted_through.load(Ordering::Acquire) {
+            _ if !self.doubts.is_deciding_alone() => None,
+            true => Some(Ruling::Confirmed),
+            false => Some(Ruling::Block),
+        };
+        self.wait_for_members(|| self.results.ask(outcomes, &self.stopping, in_recovery))
+    }
+
+    fn wait_for_members<T>(&self, wait: impl FnOnce() -> Option<T>) -> io::Result<T> {
         let previous = self.obstacle.lock().replace("it waits for the other servers' results for an entry");
-        let answer = self.doubts.ask(question.clone(), &self.stopping);
+        let answer = wait();
         *self.obstacle.lock() = previous;
         *self.awaited.lock() = None;
         answer.ok_or_else(|| io::Error::other(Blocked("this server stops".to_owned())))
+    }
+
+    /// No member is asked until the guards are dropped. A recovery makes this server's results the cluster's.
+    pub(crate) fn decide_alone(&self) -> [Arc<()>; 2] {
+        [self.results.decide_alone(), self.doubts.decide_alone()]
+    }
+
+    /// The entry at which the apply thread waits for the members.
+    pub(crate) fn open_index(&self) -> Option<LogIndex> {
+        self.doubts.open().map(|it| it.index.log_index()).or_else(|| Some(self.results.open()?.index))
     }
 
     /// Fails unless this server's result is the cluster's.

@@ -28,7 +28,7 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     type Response: Serialize + DeserializeOwned;
 
     /// Applies a command. It must be deterministic and must not panic, because every server runs it: reject an invalid
-    /// command in the response.
+    /// command in the response. That must be deterministic too, because builds compare it; any two `Err` are equal.
     ///
     /// # Panics
     /// By default. The node calls it only if `apply_with` is not implemented, and then gives the proposer an error.

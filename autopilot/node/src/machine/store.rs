@@ -91,6 +91,11 @@ pub(crate) trait Store: Send + 'static {
     fn check(snapshot: &mut dyn Read, data_dir: &std::path::Path) -> io::Result<()>;
 
     fn digest(&self) -> Digester;
+
+    /// A digest that a new field with a default does not change. Only a state in memory has one.
+    fn portable_digest(&self) -> Option<Digester> {
+        None
+    }
 }
 
 /// The adapter's own part of the replicated state, encoded as `unix_ms:u64le initialized:u8`.

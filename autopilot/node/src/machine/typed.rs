@@ -1,8 +1,9 @@
 //! Adapts typed commands and responses to Raft's byte-level state machine, wherever the state is kept.
 
 use std::io::{self, Read};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use bytes::Bytes;
 use raft::core::Entry;
@@ -46,19 +47,12 @@ impl<S: Store> StateMachine for TypedMachine<S> {
             store.initialize(first.data.get(1..).filter(|_| first.extensions == INITIAL_STATE))?;
             applier.progress.is_initialized.store(true, Ordering::Release);
         }
-        let mut responses = Vec::with_capacity(commands.len());
-        while responses.len() < commands.len() {
-            let rest = &commands[responses.len()..];
-            let doubted = store
-                .write(|target| applier.apply_until_doubt::<S>(target, rest, &mut responses))
-                .map_err(|error| store.apply_failed(&applier.location(), error))?;
-            // The wait is outside of `write`, which keeps readers from a state in memory.
-            if let Some(doubted) = doubted {
-                let response = applier.settle(*doubted).inspect_err(|_| store.discard())?;
-                responses.extend(response);
-            }
+        if S::IS_ON_DISK {
+            applier.check_replay(commands).inspect_err(|_| store.discard())?;
         }
-        Ok(responses)
+        store
+            .write(|target| commands.iter().map(|command| applier.apply::<S>(target, command)).collect())
+            .map_err(|error| store.apply_failed(&applier.location(), error))
     }
 
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
@@ -85,8 +79,26 @@ impl<S: Store> StateMachine for TypedMachine<S> {
     }
 
     fn digest(&self) -> Option<Digester> {
+        let progress = &self.applier.progress;
+        let cell = Arc::<OnceLock<u64>>::default();
+        *progress.portable_digest.lock() = Arc::clone(&cell);
         // Before that, each server still has its own initial value.
-        Some(if self.applier.header().is_initialized { self.store.digest() } else { Box::new(|| Ok(0)) })
+        if !self.applier.header().is_initialized {
+            return Some(Box::new(|| Ok(0)));
+        }
+        let is_wanted = *progress.portable_digests_until.lock() > Some(Instant::now());
+        let (digest, portable) =
+            (self.store.digest(), is_wanted.then(|| self.store.portable_digest()).flatten());
+        Some(Box::new(move || {
+            match portable.map(|it| it()) {
+                Some(Ok(hash)) => _ = cell.set(hash),
+                Some(Err(error)) => {
+                    tracing::warn!(%error, "cannot hash the state without its default values")
+                }
+                None => {}
+            }
+            digest()
+        }))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
@@ -96,6 +108,11 @@ impl<S: Store> StateMachine for TypedMachine<S> {
 }
 
 impl<S: Store> Migrate for TypedMachine<S> {
+    /// The wait is outside of `write`, which keeps readers from a state in memory.
+    fn settle(&mut self) -> io::Result<()> {
+        self.applier.settlement.settle().inspect_err(|_| self.store.discard())
+    }
+
     fn migrate(&mut self, migration: Migration) -> io::Result<Outcome> {
         self.applier.progress.changes.fetch_add(1, Ordering::Release);
         let Migration { at, to: format, revision, .. } = migration;

@@ -86,8 +86,10 @@ impl Conditions {
             )
         });
         let related = self.other_sides.describe(name, Cause::Recovery);
-        let related = related
-            .or_else(|| OtherSides::describe_silent(name, &self.replica.raft.current_metrics().undecided));
+        let metrics = self.replica.raft.current_metrics();
+        let wait = metrics.awaits_choice.then(|| status::explain_wait(name));
+        let related = related.or_else(|| wait.filter(|_| self.log_conflict().is_none()));
+        let related = related.or_else(|| OtherSides::describe_silent(name, &metrics.undecided));
         let findings = [
             (notes::LOG_CONFLICT, self.log_conflict()),
             (notes::OLD_DATA, evidence),
@@ -114,7 +116,7 @@ impl Conditions {
             ),
             (
                 "autopilot_other_side_serves",
-                "1 if this server has a leader, and another side of its cluster serves too or may do so, else 0",
+                "1 if this server has a leader, and another side of its cluster has one too or may have, else 0",
                 self.other_sides.do_both_serve(&self.replica).into(),
             ),
         ];

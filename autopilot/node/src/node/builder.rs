@@ -75,7 +75,7 @@ pub struct Builder<S> {
 
 fn wrap_in_envelope(machine: impl Migrate, context: OpenContext<'_>) -> Machine {
     let OpenContext { application, progress, check_snapshot, data_dir } = context;
-    let before_restore = set_aside::for_old_leader(data_dir, application, &progress.stopping);
+    let before_restore = set_aside::before_restore(data_dir, application, &progress);
     let (envelope, store) =
         Envelope::new(machine, check_snapshot, progress, application.clone(), data_dir, before_restore);
     Machine {
@@ -159,6 +159,7 @@ impl<S: TypedState> Builder<S> {
             context.check_snapshot = Arc::new(move |snapshot| T::check(snapshot, &data_dir));
             let (store, state) = open(context.data_dir, Arc::clone(&context.progress))?;
             context.progress.runs.open(context.data_dir, context.application.build_id);
+            context.progress.results.open_file(context.data_dir, context.application.build_id)?;
             let typed = TypedMachine::new(store, Arc::clone(&context.progress), context.application.into());
             let initial_state = Some(typed.initial_state()?);
             Ok((Machine { initial_state, ..wrap_in_envelope(typed, context) }, state))
@@ -358,9 +359,9 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Once a format is in force, each server compacts the earlier commands out of its log. So a later release may delete the
     /// old rule, and return the new format from `required_format`.
     ///
-    /// Without a new format, each version applies its own rule to the commands that arrive during an upgrade, and to those
-    /// that a server replays after a crash. Other earlier commands keep their effect, because the new version does not apply
-    /// them again: a server takes a snapshot or syncs its database at an orderly stop, and compacts its log in the background
+    /// Without a new format, each version applies its own rule to the commands that arrive during an upgrade, and a server whose
+    /// response differs from a quorum's copies the state. Earlier commands keep their effect, because the new version does not apply
+    /// them again, or checks their responses after a crash: a server takes a snapshot or syncs its database at an orderly stop, and compacts its log in the background
     /// after a change of format. With a database, it also does so after a change of build. A new server of another version
     /// starts from a snapshot, and the initial state is in the log.
     pub const fn format(mut self, format: u32) -> Self {

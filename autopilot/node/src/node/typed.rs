@@ -87,7 +87,8 @@ impl<S: TypedState> Node<S> {
     /// As [`Node::linearizable_read`].
     pub async fn read<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        self.read_local(query)
+        let result = self.read_local(query)?;
+        self.confirm_read().await.map(|()| result)
     }
 
     /// Reads the state as this server has it, which may be out of date.
@@ -96,6 +97,11 @@ impl<S: TypedState> Node<S> {
     /// This server is new and has not caught up, or is still replaying its log. Or the state has diverged or cannot be read,
     /// or the cluster was recovered without this server. Ask another one.
     pub fn try_read_stale<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
+        if self.server.replica.progress.results.open().is_some_and(|it| it.claim.contradicts_record()) {
+            return Err(self.explain_error(ApiError::Unavailable(
+                "this build has replayed a command to another result".to_owned(),
+            )));
+        }
         crate::cluster::read::check_has_state(self.raft())?;
         self.read_local(query)
     }
@@ -149,7 +155,8 @@ impl<S: TypedState> Node<S> {
             }
             self.query(&mut query).transpose()
         };
-        self.wait(check).await?
+        let value = self.wait(check).await??;
+        self.confirm_read().await.map(|()| value)
     }
 }
 

@@ -4,10 +4,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use autopilot_operator::http::ApiError;
-use raft::LogIndex;
+use raft::{LogIndex, ReadError};
 
 use super::Node;
 use crate::cluster::proposer::{DEADLINE, RETRY_PAUSE};
+use crate::cluster::replica::Replica;
 use crate::cluster::status::Status;
 
 /// How often a wait checks that this server still follows its cluster.
@@ -87,13 +88,33 @@ impl<S> Node<S> {
         let wait = tokio::time::timeout(DEADLINE, async {
             loop {
                 match self.raft().linearizable_read().await {
-                    Ok(index) => return index,
+                    Ok(index) => return Ok(index),
+                    Err(error @ ReadError::AwaitsChoice) => return Err(error.into()),
                     Err(error) => last_error = error.into(),
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         });
-        self.unless_halted(async { Ok(wait.await) }).await?.map_err(|_| self.explain_error(last_error))
+        self.unless_halted(async { Ok(wait.await) }).await?.map_err(|_| self.explain_error(last_error))?
+    }
+
+    /// Call it after a read. While builds differ, a state in memory has effects that the members may yet overrule.
+    pub(super) async fn confirm_read(&self) -> Result<(), ApiError> {
+        let Replica { application, progress, .. } = &*self.server.replica;
+        if !application.is_typed_in_memory() {
+            return Ok(());
+        }
+        match self
+            .unless_halted(async {
+                Ok(tokio::time::timeout(DEADLINE, progress.results.confirm_read()).await)
+            })
+            .await?
+        {
+            Ok(true) => Ok(()),
+            _ => Err(self.explain_error(ApiError::Unavailable(
+                "the other servers have not confirmed what was read".to_owned(),
+            ))),
+        }
     }
 
     /// Calls `check` after each change of the state until it returns a value.

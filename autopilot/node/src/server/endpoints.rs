@@ -7,10 +7,11 @@
 //! | `/v1/agent/founding` | agree on a bootstrap |
 //! | `/v1/agent/report` | this server's report, which the leader polls; each `candidate` parameter is the id of a server that may be promoted soon |
 //! | `/v1/agent/condition`, `/v1/agent/short-of-room`, `/v1/agent/certificate-ends`, `/v1/agent/autopilot/hears/:id`, `/v1/agent/autopilot/round-trips` | the parts of that report, for servers of releases up to 0.1.1 |
-//! | `/v1/agent/propose`, `/v1/agent/check`, `/v1/agent/result` | forward, check and confirm the rejection of an application's commands |
+//! | `/v1/agent/propose`, `/v1/agent/check`, `/v1/agent/results`, `/v1/agent/result` | forward and check an application's commands, and compare their results |
+//! | `/v1/agent/stopping` | tell the leader that a server has begun to stop |
 //! | `/v1/agent/watches` | the leader's indexes for the watches of a server that is not current |
 //! | `/v1/agent/last-backup` | announce a scheduled backup |
-//! | `/v1/agent/digest`, `/v1/agent/rebuild`, `/v1/agent/state`, `/v1/agent/recovery`, `/v1/agent/side`, `/v1/agent/barrier`, `/v1/agent/repairs` | repair and recovery |
+//! | `/v1/agent/digest`, `/v1/agent/portable-digest`, `/v1/agent/rebuild`, `/v1/agent/state`, `/v1/agent/recovery`, `/v1/agent/side`, `/v1/agent/barrier`, `/v1/agent/repairs` | repair and recovery |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

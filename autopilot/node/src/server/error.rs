@@ -120,6 +120,12 @@ pub enum StartError {
         /// Its last entry.
         theirs: EntryId,
     },
+    /// `peers.json` would recover a server whose side an operator has given up.
+    #[error("data_dir {}: peers.json was not applied, and no data was changed: {}", .path.display(), raft::repair::plan::CHOSEN_AGAINST)]
+    ChosenAgainst {
+        /// The configured `data_dir`.
+        path: PathBuf,
+    },
     /// `peers.json` would replace a cluster that works.
     #[error(
         "data_dir {}: peers.json would replace a cluster that has a quorum and the leader {leader}; no data was changed. The file \

@@ -12,7 +12,7 @@ use raft::storage::Scrubber;
 use tokio::sync::mpsc;
 
 use crate::cluster::replica::Replica;
-use crate::cluster::{doubts, formats};
+use crate::cluster::{agreement, formats};
 use crate::config::ServerConfig;
 use crate::maintenance::backup::schedule::Schedule;
 use crate::maintenance::conditions::Conditions;
@@ -80,7 +80,7 @@ impl Maintenance {
         );
         [
             transfer::endpoints(&self.replica),
-            doubts::endpoints(&self.replica),
+            agreement::endpoints(&self.replica),
             events::endpoints(operator),
             self.conditions.schedule.endpoints(),
             self.verifier.endpoints(),
@@ -102,7 +102,6 @@ impl Maintenance {
         let replica = &self.replica;
         let conditions = Arc::clone(&self.conditions);
         vec![
-            Box::pin(doubts::run(Arc::clone(replica))),
             Box::pin(formats::compact_old_entries(Arc::clone(replica))),
             Box::pin(events::deliver(Arc::clone(replica), queue)),
             Box::pin(scrub::run(Arc::clone(replica), scrubber, identity, events, self.check_interval)),

@@ -1,12 +1,14 @@
 //! Assembles this server's report, and runs the tasks that exchange reports.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use autopilot::Supervisor;
 use autopilot::health::MemberReport;
 use autopilot_operator::http::{Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
+use raft::Role;
 
 use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::DiskGuard;
@@ -32,6 +34,9 @@ impl Reporter {
         let ClusterClient { id, reports, .. } = &*self.replica.cluster;
         let mut member = MemberReport::with_round_trips(reports.round_trips.lock().clone());
         member.not_ready = self.replica.status().cause().map(str::to_owned);
+        // A leader must still count for its own transfer.
+        member.is_stopping = self.replica.is_stop_requested.load(Ordering::Relaxed)
+            && raft.current_metrics().role != Role::Leader;
         member.low_disk_space = self.disk.local_shortage();
         member.security = self.monitor.posture().by_name();
         member.build = Some(application.build_id);
@@ -52,6 +57,7 @@ impl Reporter {
         report.scripts = application.is_typed().then(|| application.scripts.clone());
         report.migrations_id = application.migrations_id;
         report.builds = self.conditions.repairer.builds();
+        report.records_results = true;
         report.revision = application.revision;
         report.free_bytes = self.disk.free_bytes.lock().filter(|_| application.is_durable);
         report.is_unreadable = progress.unreadable.lock().is_some();

@@ -11,9 +11,11 @@ use autopilot::overrides::Actor;
 use autopilot_operator::http::Endpoint;
 use autopilot_operator::{Metrics, Operator};
 use axum::Router;
+use parking_lot::Mutex;
 use raft::Role;
 use raft::transport::TcpTransport;
 use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -25,12 +27,12 @@ use super::report::Reporter;
 use super::{drain, routes};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::{self, DiskGuard};
-use crate::cluster::doubts;
 use crate::cluster::membership::{
-    Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog,
+    Membership, bootstrap, gossip_sync, leader, leave, removed, stopping, transfer, watchdog,
 };
 use crate::cluster::proposer::{Proposer, ServerParts};
 use crate::cluster::replica::Replica;
+use crate::cluster::{agreement, doubts};
 use crate::config::ConfigError;
 use crate::machine::CommandCheck;
 use crate::server::http::{self, NodeGateway};
@@ -73,6 +75,8 @@ pub(crate) struct Server {
     pub(super) started: Instant,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) tasks: TaskTracker,
+    /// It outlasts the other tasks, because the state machine needs it until Raft stops.
+    pub(super) agreement: Mutex<Option<JoinHandle<()>>>,
     pub(super) http_stop: http::Stop,
     pub(crate) runtimes: Runtimes,
 }
@@ -136,6 +140,7 @@ impl Server {
         tasks.spawn(leader::run(Arc::clone(membership)).boxed());
         tasks.spawn(gossip_sync::run(Arc::clone(membership)).boxed());
         tasks.spawn(removed::watch(Arc::clone(membership)).boxed());
+        *self.agreement.lock() = Some(tokio::spawn(agreement::run(Arc::clone(replica)).boxed()));
         self.spawn(halt_on_failure(Arc::clone(replica)));
         self.spawn(watchdog::run(Arc::clone(replica), runtimes.application.clone()));
         self.spawn(canary::run(replica.control.clone(), membership.supervisor.changes()));
@@ -205,7 +210,9 @@ impl Server {
     async fn finish_serving(&self) {
         self.replica.is_stop_requested.store(true, Ordering::Relaxed);
         self.hand_over().await;
+        stopping::tell_leader(&self.cluster).await;
         tokio::select! {
+            () = stopping::keep_telling(&self.cluster) => {}
             () = drain::run(&self.replica, &self.http_stop.requests) => {}
             () = self.decline_leadership() => {}
         }
@@ -299,6 +306,11 @@ impl Server {
         leader.set_local(Vec::new());
         self.take_last_snapshot().await;
         raft.shutdown().await;
+        let agreement = self.agreement.lock().take();
+        if let Some(task) = agreement {
+            task.abort();
+            let _ = task.await;
+        }
         // The state machine does that itself, unless a command outlasts the stop.
         let progress = Arc::clone(&self.replica.progress);
         let _ = spawn_blocking(move || progress.end_run()).await;

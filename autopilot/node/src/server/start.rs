@@ -208,6 +208,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
     Server {
         cluster: Arc::clone(cluster),
+        agreement: Mutex::default(),
         http_stop: http::Stop::new(&replica.closing, &replica.stopping),
         replica,
         membership,

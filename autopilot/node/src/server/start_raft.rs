@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use autopilot_operator::Metrics;
 use raft::recovery::{self, RecoverError};
-use raft::storage::{DataDirectory, LogOptions, StorageError};
+use raft::storage::{DataDirectory, LogOptions, SnapshotStore as _, StorageError};
 use raft::transport::{TcpTransport, Transport};
 use raft::{Configuration, EntryId, Executor, Raft, RaftBuilder, Server, ServerId, StateMachine};
 
@@ -110,7 +110,7 @@ impl RaftStart {
     }
 
     async fn start(&self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
-        let alone = self.progress.doubts.decide_alone();
+        let alone = self.progress.decide_alone();
         let (directory, machine) = if detach::is_requested(&self.config.data_dir) {
             let detached = self.detach(directory, machine).await;
             detached.map_err(|cause| StartError::Detach { path: self.config.data_dir.clone(), cause })?
@@ -255,6 +255,11 @@ impl RaftStart {
         // A server without data has no cluster id by which to recognize its peers, and its recovery fails anyway.
         if configuration.is_empty() {
             return Ok(directory);
+        }
+        let fences = directory.snapshots(self.config.raft.snapshots_retained).and_then(|it| it.load_fence());
+        let fences = fences.map_err(|cause| self.not_recovered(cause.into()))?;
+        if configuration.cluster().is_some_and(|own| fences.is_chosen_against(own)) {
+            return Err(StartError::ChosenAgainst { path });
         }
         match peers_file::furthest_survivor(&self.config, &self.discovery, &self.peers, &configuration).await
         {

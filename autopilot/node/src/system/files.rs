@@ -17,12 +17,21 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
+/// Opens or creates a file that is changed in place. Another hard link keeps the old content.
+pub(crate) fn open_in_place(path: &Path) -> io::Result<File> {
+    if is_shared(path) {
+        replace(path, &fs::read(path)?)?;
+    }
+    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+fn is_shared(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1)
+}
+
 /// Call it before a file is overwritten, so that another hard link, as in a copy by `cp -al`, keeps the old content.
 pub(crate) fn remove_if_shared(path: &Path) -> io::Result<()> {
-    if fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1) {
-        return fs::remove_file(path);
-    }
-    Ok(())
+    if is_shared(path) { fs::remove_file(path) } else { Ok(()) }
 }
 
 /// Creates an unlinked file, which is freed when closed, even after a crash.

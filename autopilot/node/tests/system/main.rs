@@ -8,6 +8,7 @@
 mod access;
 mod cluster;
 mod databases;
+mod deploys;
 mod failures;
 mod full_disk;
 mod jobs;

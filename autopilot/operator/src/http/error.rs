@@ -128,6 +128,7 @@ impl From<ProposeError> for ApiError {
         match error {
             ProposeError::NotLeader { .. } => Self::NoLeader,
             ProposeError::Overloaded => Self::Unavailable(error.to_string()),
+            ProposeError::AwaitsChoice => ReadError::AwaitsChoice.into(),
             _ if error.may_be_applied() => Self::OutcomeUnknown(error.to_string()),
             _ => Self::Failed(error.to_string()),
         }
@@ -139,6 +140,9 @@ impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::NotLeader { .. } => Self::NoLeader,
+            ReadError::AwaitsChoice => Self::Unavailable(format!(
+                "{error}; nothing was changed: run `autopilot operator raft keep` against the side that should continue"
+            )),
             _ => Self::Unavailable(error.to_string()),
         }
     }

@@ -207,6 +207,10 @@ pub(super) fn evaluate(
     if !reasons.iter().any(HealthReason::is_unresponsive) {
         reasons.extend(fault);
     }
+    // It fails no sample, so its vote moves when that of any stopped server does.
+    if sample.report.is_some_and(|it| it.is_stopping) && reasons.iter().all(HealthReason::is_unready) {
+        if reasons.is_empty() { doubts } else { &mut *reasons }.push(HealthReason::Stopping);
+    }
     let healthy = reasons.is_empty();
     if was_healthy != Some(healthy) {
         (history.since, history.credit) = (now, Duration::ZERO);

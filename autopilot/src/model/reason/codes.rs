@@ -204,6 +204,7 @@ meanings! { HealthReason {
         remedy: "fix the reported cause, or restart it";
     Self::LowDiskSpace { .. } => "low-disk-space", "the server reports too little disk space to take writes",
         remedy: "free disk space";
+    Self::Stopping => "stopping", "the server has begun to stop, so it does not count towards the quorum that another stop needs";
 } }
 
 impl Reason {

@@ -271,3 +271,43 @@ fn write_shows_use_through_an_election_but_not_after_a_restart_or_without_a_quor
         (Some(LogIndex(3)), None)
     );
 }
+
+/// A recovery of the scripted cluster, whose leader has committed one command with these extensions.
+fn other_side(extensions: &'static str) -> Side {
+    let side = leader_after_command(extensions).core.side();
+    let mut history = side.history.clone();
+    history.truncate_after(EntryId::default());
+    history.recover(EntryId::new(100, 1), Vec::new(), true);
+    history.skip_to(EntryId::new(100, side.history.last().index.0));
+    Side { history: history.in_cluster(Some(CLUSTER.successor(0))), ..side }
+}
+
+#[test]
+fn side_beside_one_with_a_client_refuses_clients_and_tells_its_followers() {
+    let mut server = leader_after_command("");
+    server.core.meet(&other_side("APk1"), Contact::default());
+    assert!(!server.core.awaits_choice(), "a leader task is no client");
+    server.core.meet(&other_side(""), Contact::default());
+    let record = server.core.log.get(server.core.last().index).unwrap().extensions().to_vec();
+
+    let refused = Some(Outcome::Refused(Refusal::AwaitsChoice));
+    for (extensions, is_refused) in [("", true), ("APk1", true), ("APLEDGR1", false)] {
+        let outcome =
+            server.ask(|request| Input::Propose { request, commands: vec![("x".into(), extensions.into())] });
+        assert_eq!(outcome == refused, is_refused, "{extensions}");
+    }
+    assert_eq!(server.ask(|request| Input::Read { request }), refused);
+    assert_eq!(server.ask(|request| Input::LeaseRead { request }), refused);
+    assert_eq!(server.begin_restore(0), refused);
+
+    let mut follower = Scripted::follower(&[2], 2);
+    follower.append(
+        2,
+        (2, 2),
+        &[Entry { kind: EntryKind::Barrier, extensions: record.into(), ..entry(2, 3) }],
+    );
+    assert_eq!(follower.core.fence_record().waits, server.core.fence_record().waits);
+    let kept = server.core.side().kept(&[]);
+    server.core.meet(&kept, Contact::default());
+    assert!(follower.core.awaits_choice() && !server.core.awaits_choice());
+}

@@ -72,6 +72,7 @@ fn propose_error(refusal: &Refusal) -> ProposeError {
         | Refusal::RestoreInProgress
         | Refusal::Overloaded
         | Refusal::NotReady => ProposeError::Overloaded,
+        Refusal::AwaitsChoice => ProposeError::AwaitsChoice,
         Refusal::StorageFailed => ProposeError::Stopped,
         _ => ProposeError::OutcomeUnknown,
     }
@@ -92,6 +93,7 @@ fn read_error(refusal: &Refusal) -> ReadError {
         Refusal::Overloaded => ReadError::Overloaded,
         Refusal::ReadNotSpoken { leader } => ReadError::NotSpoken { leader: leader.clone() },
         Refusal::ReadUnconfirmed => ReadError::Unconfirmed,
+        Refusal::AwaitsChoice => ReadError::AwaitsChoice,
         _ => ReadError::Stopped,
     }
 }
@@ -136,6 +138,7 @@ fn restore_error(refusal: &Refusal) -> RestoreError {
         | Refusal::RestoreInProgress
         | Refusal::RestoreFailed => RestoreError::NotReady,
         Refusal::ChangeInProgress { index } => RestoreError::ChangeInProgress { index: *index },
+        Refusal::AwaitsChoice => RestoreError::AwaitsChoice,
         Refusal::StorageFailed => RestoreError::Stopped,
         _ => RestoreError::OutcomeUnknown,
     }

@@ -16,7 +16,7 @@ enum Use {
 fn used(mut case: Case, how: Use) -> Case {
     let write = (case.has_led && how != Use::Never).then(|| case.side.history.last().index);
     let recent_write = write.filter(|_| how == Use::Now && case.side.has_leader);
-    case.side.usage = Usage { last_write: write, recent_write };
+    case.side.usage = Usage { last_write: write, recent_write, only_tasks_from: None };
     case
 }
 

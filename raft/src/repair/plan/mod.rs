@@ -10,6 +10,8 @@
 //! | was recovered without entries that this server has committed, and has no leader | is refused in the same way, unless this server is quarantined |
 //! | has a history that cannot be compared | uses it, and warns in the plan |
 //!
+//! A server that an operator's choice has fenced is never recovered.
+//!
 //! A server that crashes forgets that its last entries were committed. If two sides differ only in such entries, and
 //! neither has a conflict or a fence, a recovery takes them for one.
 
@@ -24,6 +26,14 @@ use raft_types::{Configuration, Server, ServerAddress, ServerId, Suffrage};
 use serde::{Deserialize, Serialize};
 
 pub use report::{Report, Response};
+
+use super::agreement::is_quorum;
+use crate::fence::{Fence, Side};
+
+/// Why a server that a choice has fenced is not recovered.
+pub const CHOSEN_AGAINST: &str = "an operator has chosen another side over this server's, and that side would fence the recovered \
+    cluster when it returns; if it is lost for good, stop this server, run `autopilot operator raft detach` on its data, and start \
+    it, which makes it a separate cluster";
 
 #[derive(Debug)]
 pub struct Plan {
@@ -106,6 +116,10 @@ pub fn decide(
 ) -> Result<Plan, String> {
     let own = responses.get(own).and_then(Response::report).filter(|own| own.has_data());
     let own = own.ok_or("this server has no data to recover from; ask a survivor that has")?;
+    // The chosen side would fence the result when it returns, whatever clients have written meanwhile.
+    if own.side.as_ref().and_then(Side::fence).is_some_and(Fence::is_chosen) {
+        return Err(CHOSEN_AGAINST.to_owned());
+    }
     let mut view = ClusterView { responses, related: Vec::new(), fenced: Vec::new() };
     for other in responses.values().filter_map(Response::report) {
         if !other.has_data() || !(other.is_same_cluster(own) || other.is_relative(own)) {
@@ -171,19 +185,18 @@ fn is_fenced_off(other: &Report, own: &Report) -> bool {
 /// Fails if the cluster can elect a leader by itself.
 fn check_quorum(source: &Report, survivors: &[&Report]) -> Result<(), String> {
     // A voter whose disk was replaced does not count.
-    let is_available = |voter: &&Server| {
+    let is_available = |id: &ServerId| {
         survivors.iter().any(|it| {
-            it.id == voter.id
+            it.id == *id
                 && it.is_same_cluster(source)
-                && it.incarnation == voter.incarnation
+                && source
+                    .configuration
+                    .all_servers()
+                    .any(|voter| voter.id == *id && voter.incarnation == it.incarnation)
                 && !it.is_superseded
         })
     };
-    let has_quorum = |set: &[Server]| {
-        let voters: Vec<&Server> = set.iter().filter(|server| server.suffrage == Suffrage::Voter).collect();
-        2 * voters.iter().copied().filter(is_available).count() > voters.len()
-    };
-    if source.configuration.quorum_sets().all(has_quorum) {
+    if is_quorum(&source.configuration, is_available) {
         return Err("a quorum of the voters responds, so they can elect a leader; if they do not, check the network between them".to_owned());
     }
     Ok(())

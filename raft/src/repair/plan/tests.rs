@@ -298,9 +298,6 @@ fn recovery_does_not_choose_between_two_sides() {
     // After a crash, it does not know that its own entries are committed.
     let restarted = |term, index| Report { last: EntryId::new(term, index), ..holding("b", common()) };
     let with_conflict = Report { has_conflict: true, ..holding("a", short.clone()) };
-    let dropped = fenced(holding("a", long.clone()));
-    let mut choice = Side::new(short.clone(), false).kept(&[Side::new(long.clone(), false)]);
-    choice = dropped.side.clone().unwrap().after_meeting(&choice, Contact::default());
     for reports in [
         vec![holding("a", short.clone()), holding("b", long.clone())],
         vec![holding("a", long.clone()), holding("b", short.clone())],
@@ -308,7 +305,6 @@ fn recovery_does_not_choose_between_two_sides() {
         vec![holding("a", short.clone()), restarted(3, 16)],
         vec![with_conflict.clone(), restarted(3, 40)],
         vec![restarted(2, 16), with_conflict],
-        vec![Report { side: Some(choice), ..dropped }, restarted(3, 200)],
         vec![holding("a", short), holding("b", after_recovery(common(), 1))],
     ] {
         assert!(
@@ -329,4 +325,12 @@ fn interrupted_recovery_of_the_same_history_is_repeated() {
         let plan = plan(&[own, recovered.clone()], &[]).unwrap();
         assert_eq!(summary(&plan), "b is the source, a votes, b votes, a joins");
     }
+}
+
+#[test]
+fn server_that_a_choice_has_fenced_is_not_recovered() {
+    let own = holding("a", history(&[(1, 5, 10)]));
+    let chosen = Side::new(after_recovery(history(&[(1, 5, 8)]), 1), true).kept(own.side.as_slice());
+    let side = own.side.clone().map(|it| it.after_meeting(&chosen, Contact::default()));
+    assert!(refusal(&[Report { side, ..fenced(own) }], &[]).contains("operator raft detach"));
 }

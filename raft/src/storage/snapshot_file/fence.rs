@@ -1,6 +1,6 @@
 //! The record of fences: a line of JSON and its checksum. It is stored twice, because no other file could replace it.
 //!
-//! It also has the undecided sides, an operator's choice of side, a conflict, an unfinished rejoin, and the cluster that a
+//! It also has the undecided sides, the waits, an operator's choice of side, a conflict, an unfinished rejoin, and the cluster that a
 //! rejoin has left. The checksum is a CRC-32.
 
 use std::io;

@@ -1,5 +1,7 @@
 //! Routine operations and partial failures never cost the quorum. The tests check that writes commit.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use live_tests::faults::syscalls::{SyscallFaults, Syscalls};
@@ -10,6 +12,28 @@ fn wait_for_output(agent: &Agent, arguments: &[&str], expected: &str) {
         let (Ok(text) | Err(text)) = agent.operator(arguments);
         if text.contains(expected) { Ok(()) } else { Err(text) }
     });
+}
+
+#[test]
+fn server_that_finishes_a_slow_request_does_not_count_for_another_stop() {
+    let cluster = Cluster::start(3);
+    let leader = cluster.leader();
+    let [stopping, other] = [1, 2].map(|offset| &cluster.agents[(leader + offset) % 3]);
+    let mut client = TcpStream::connect(&stopping.http).unwrap();
+    let head = format!(
+        "PUT /v1/kv/slow HTTP/1.1\r\nHost: {}\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n",
+        stopping.http
+    );
+    client.write_all(head.as_bytes()).unwrap();
+    client.read_exact(&mut [0; 12]).unwrap();
+
+    stopping.signal("TERM");
+    wait_for("the closed port", || {
+        TcpStream::connect(&stopping.http).map_or(Ok(()), |_| Err("it is open".to_owned()))
+    });
+    cluster.agents[leader]
+        .operator(&["safe-to-stop", &other.name])
+        .expect_err("the third voter is about to stop");
 }
 
 #[test]

@@ -8,6 +8,8 @@ use live_tests::{Agent, Cluster, wait_for};
 
 use super::{App, damage_log, files_matching, flip_bit};
 
+const WAITING: &str = "another side of its cluster is in use; run operator raft keep";
+
 /// Runs a command that `advice` names.
 pub(super) fn follow(agent: &Agent, advice: &str, command: &str, arguments: &[&str]) {
     assert!(advice.contains(command), "{advice}");
@@ -97,6 +99,45 @@ fn original_in_use_serves_until_an_operator_chooses() {
     follow(&cluster.agents[1], &advice, "operator raft keep", &["--yes"]);
     follow(&cluster.agents[0], &wait_for_fence(&cluster.agents[0]), "operator raft rejoin", &[]);
     app.assert_write_count(&cluster, writes);
+}
+
+#[test]
+fn sides_in_use_wait_across_restarts_and_keep_their_locks() {
+    let app = App::Agent;
+    let mut cluster = app.start(3);
+    app.write_up_to(&cluster.agents[0], 5);
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    cluster.restart(0);
+    wait_for("the recovery", || cluster.agents[0].cli(&["operator", "raft", "recover", "--yes"]));
+    let recovered = &cluster.agents[0];
+    let writes = app.write_up_to(recovered, 8);
+    wait_for("a session", || recovered.request("PUT", "/v1/session/create", br#"{"TTL": "10s"}"#)?.ok());
+    recovered.signal("STOP");
+    (1..3).for_each(|server| cluster.restart(server));
+    app.write_up_to(&cluster.agents[1], 15);
+    cluster.agents[0].signal("CONT");
+
+    for agent in &cluster.agents {
+        way_out(agent, WAITING);
+        for (method, path) in [("PUT", "/v1/kv/lock?cas=0"), ("GET", "/v1/kv/lock")] {
+            let response = agent.request(method, path, b"").expect("a response");
+            assert!(response.status == 503 && response.body.contains("operator raft keep"), "{response:?}");
+        }
+    }
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    cluster.restart(0);
+    let recovered = &cluster.agents[0];
+    let advice = way_out(recovered, WAITING);
+    let sessions = |query| {
+        wait_for("the sessions", || recovered.request("GET", &format!("/v1/session/list{query}"), b"")?.ok())
+    };
+    let before = sessions("?stale");
+    // A session lasts two TTLs.
+    std::thread::sleep(std::time::Duration::from_secs(22));
+    assert_eq!(sessions("?stale"), before);
+    follow(recovered, advice, "operator raft keep", &["--yes"]);
+    assert_eq!(sessions(""), before);
+    assert_eq!(app.write_up_to(recovered, writes + 1), writes + 1);
 }
 
 fn wait_for_metric(agent: &Agent, line: &str) {
@@ -298,7 +339,7 @@ fn operator_chooses_between_two_quorums_with_one_cluster_id() {
     cluster.add("n3", &[]);
     cluster.wait_until_stable();
     cluster.agents[0].kill();
-    app.write_up_to(&cluster.agents[1], 20);
+    let intact = app.write_up_to(&cluster.agents[1], 20);
     cluster.agents.iter_mut().for_each(Agent::kill);
     roll_back(&cluster.agents[0]);
     cluster.restart(0);
@@ -306,7 +347,8 @@ fn operator_chooses_between_two_quorums_with_one_cluster_id() {
     (1..3).for_each(|server| cluster.restart(server));
 
     let [advice, _] = [0, 1].map(|server| wait_for_conflict(&cluster.agents[server]));
-    let intact = app.write_up_to(&cluster.agents[1], 25);
+    // Only the first server has had a client since it started.
+    way_out(&cluster.agents[1], WAITING);
     assert!(app.write_up_to(&cluster.agents[0], 3) < 20);
     follow(&cluster.agents[0], &advice, "operator raft keep", &["--yes"]);
     way_out(&cluster.agents[1], FENCED);

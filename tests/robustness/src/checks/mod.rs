@@ -18,7 +18,6 @@ pub(crate) struct Monitors {
     backups: backups::Deliveries,
     rebuilds: healing::Rebuilds,
     resources: resources::Resources,
-    sides: split_brain::Sides,
     zones: tolerance::Zones,
 }
 
@@ -30,7 +29,7 @@ impl Monitors {
         healing::check_replacement(cluster);
         healing::check_servers_run(cluster);
         self.rebuilds.check(cluster);
-        self.sides.check(cluster);
+        split_brain::check(cluster);
         self.resources.check(cluster);
         self.backups.check(cluster);
     }

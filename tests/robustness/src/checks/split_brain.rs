@@ -1,4 +1,4 @@
-//! Two clusters of one origin do not both take writes while they can reach each other, unless clients used both.
+//! Two clusters of one origin do not both take writes while they can reach each other.
 
 use crate::cluster::Cluster;
 use crate::journal::Seconds;
@@ -8,48 +8,24 @@ pub(crate) const DISCOVERY: Seconds = 20.0;
 const CODE: &str = "split-brain/both-take-writes";
 pub(crate) const NO_ALARM: &str = "split-brain/no-alarm";
 
-#[derive(Default)]
-pub(super) struct Sides {
-    /// Whether the original cluster has acknowledged a write while it could not reach the recovered one.
-    is_original_in_use: bool,
+pub(super) fn check(cluster: &Cluster) {
+    let Cluster { truth, roles, journal, .. } = cluster;
+    let leaders = Vec::from_iter(roles.views.iter().filter(|(_, view)| view.leads).map(|(index, _)| *index));
+    for (a, b) in leaders.iter().flat_map(|a| leaders.iter().map(move |b| (*a, *b))).filter(|(a, b)| a < b) {
+        let since =
+            truth.working_since(&[a, b]).max(truth.gossip_broken[a][b]).max(truth.gossip_broken[b][a]);
+        let both_serve =
+            cluster.served(a).min(cluster.served(b)) > (since + DISCOVERY).max(cluster.now() - 5.0);
+        if both_serve && !journal.has_violation(CODE) {
+            check_pair(cluster, a, b);
+        }
+    }
 }
 
-impl Sides {
-    pub(super) fn check(&mut self, cluster: &Cluster) {
-        self.observe_original(cluster);
-        let Cluster { truth, roles, journal, .. } = cluster;
-        let leaders =
-            Vec::from_iter(roles.views.iter().filter(|(_, view)| view.leads).map(|(index, _)| *index));
-        for (a, b) in
-            leaders.iter().flat_map(|a| leaders.iter().map(move |b| (*a, *b))).filter(|(a, b)| a < b)
-        {
-            let since =
-                truth.working_since(&[a, b]).max(truth.gossip_broken[a][b]).max(truth.gossip_broken[b][a]);
-            let both_serve =
-                cluster.served(a).min(cluster.served(b)) > (since + DISCOVERY).max(cluster.now() - 5.0);
-            if !both_serve || journal.has_violation(CODE) || journal.has_violation(NO_ALARM) {
-                continue;
-            }
-            if !self.is_original_in_use {
-                check_pair(cluster, a, b);
-            } else if let Err(why) = both_raise_alarm(cluster, a, b)
-                && both_take_writes(cluster, a, b)
-            {
-                journal.violation(NO_ALARM, why);
-            }
-        }
-    }
-
-    fn observe_original(&mut self, cluster: &Cluster) {
-        let Cluster { truth, roles, .. } = cluster;
-        let original = roles.left_behind();
-        self.is_original_in_use &= !original.is_empty();
-        let Some(recovered) = roles.leader() else { return };
-        for server in original {
-            let apart_until = truth.working_since(&[server, recovered]);
-            self.is_original_in_use |= (truth.recovered..apart_until).contains(&cluster.served(server));
-        }
-    }
+/// Whether the server refuses reads until an operator chooses a side.
+pub(crate) fn is_waiting(cluster: &Cluster, server: usize) -> bool {
+    let read = cluster.workload.request(server, "GET", "kv/split?consistent", "");
+    read.is_ok_and(|it| it.body.contains("waits until an operator chooses"))
 }
 
 pub(crate) fn both_raise_alarm(cluster: &Cluster, a: usize, b: usize) -> Result<(), String> {

@@ -32,15 +32,16 @@ impl Executor {
             Purpose::CarelessDrill => self.recover_copy(random.random())?,
         }
         self.cluster.run_spare(true)?;
-        self.wait(DISCOVERY)?;
+        match purpose {
+            Purpose::CarelessDrill => self.unmonitored(|run| run.keep_original(source))?,
+            _ => self.wait(DISCOVERY)?,
+        }
         let restarted = self.cluster.servers.iter().zip(started).find(|(it, before)| it.started > *before);
         let result = restarted.map_or(Ok(()), |(it, _)| Err(format!("{} exited beside a copy", it.name)));
         self.record("original", "fork/original-stopped", result);
-        match purpose {
-            // While its original is down, a clone is the same as a server that has moved.
-            Purpose::Clone => self.cluster.remove_spare()?,
-            Purpose::CarelessDrill => self.keep_original(source)?,
-            _ => {}
+        // While its original is down, a clone is the same as a server that has moved.
+        if purpose == Purpose::Clone {
+            self.cluster.remove_spare()?;
         }
         self.during(Action::Process(ProcessFault::Kill), &[source], |run| {
             run.wait(DISCOVERY)?;
@@ -68,9 +69,10 @@ impl Executor {
         self.write_to_all(&[SPARE]).map(drop)
     }
 
-    /// A client has written to the copy, so both sides serve until an operator chooses.
+    /// A client has written to the copy, so the original waits too until an operator chooses.
     fn keep_original(&mut self, source: usize) -> Result<()> {
-        self.expect_alarm_if_both_serve(source, SPARE)?;
+        self.meet(source, SPARE)?;
+        self.expect_wait(source, SPARE)?;
         self.require_command(source, KEEP)?;
         self.meet(source, SPARE)
     }

@@ -62,7 +62,7 @@ impl Executor {
     }
 
     /// The monitors assume one history, which only grows.
-    fn unmonitored(&mut self, body: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+    pub(super) fn unmonitored(&mut self, body: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let monitors = self.monitors.take();
         body(self)?;
         let now = self.journal.now();
@@ -163,21 +163,17 @@ impl Executor {
             run.wait(duration)?;
             Ok((run.side(&majority)?, run.side(servers)?))
         })?;
-        self.wait(DISCOVERY + latency_allowance(&self.cluster))?;
-        self.expect_alarm_if_both_serve(majority[0], servers[0])?;
-        self.require("original", "fork/side-in-use-stopped", RECOVERY, |run| {
-            run.try_write_to_all(&majority[..1])
-        })?;
-        let both_served = split_brain::both_take_writes(&self.cluster, majority[0], servers[0]);
+        self.meet(majority[0], servers[0])?;
+        self.expect_wait(majority[0], servers[0])?;
         if random.random() {
             // Neither side can learn of the fence from the other again.
             self.partitioned(servers, |run| {
                 run.inject(Action::Disk(DiskFault::PowerCut), &run.cluster.all(), 0.0)?;
-                if both_served { run.wait(DISCOVERY) } else { run.meet(majority[0], servers[0]) }
+                run.meet(majority[0], servers[0])
             })?;
         }
         let mut found = self.choose(keep, &original, &fork, random)?;
-        // The clients went on writing to both sides until those met, and to one until the choice.
+        // The clients went on writing to both sides until those met.
         let writes = self.cluster.workload.records.lock().set.clone();
         found.extend(self.write_to_all(&self.cluster.all())?);
         let acknowledged =
@@ -197,12 +193,12 @@ impl Executor {
         Ok(())
     }
 
-    /// Both sides may go on, because clients use them, but then both must say so.
-    pub(super) fn expect_alarm_if_both_serve(&mut self, a: usize, b: usize) -> Result<()> {
-        self.journal.count("checked/two-clusters");
-        if !split_brain::both_take_writes(&self.cluster, a, b) {
-            return Ok(());
-        }
+    /// Clients have used both sides, so neither is fenced. Both wait, and say so.
+    pub(super) fn expect_wait(&mut self, a: usize, b: usize) -> Result<()> {
+        self.require("wait", "fork/side-does-not-wait", RECOVERY, |run| {
+            let serving = [a, b].into_iter().find(|it| !split_brain::is_waiting(&run.cluster, *it));
+            Ok(serving.map_or(Ok(()), |it| Err(format!("{} does not wait", run.cluster.names(&[it])))))
+        })?;
         self.require("alarm", split_brain::NO_ALARM, RECOVERY, |run| {
             Ok(split_brain::both_raise_alarm(&run.cluster, a, b))
         })
@@ -240,15 +236,16 @@ impl Executor {
         entries.map(|entry| entry.path().join("backup.snap")).collect()
     }
 
-    /// Runs `keep` on a server unless only its side commits, and then `rejoin` on the servers of the other side.
+    /// Runs `keep` on a server unless only its side commits and no other waits, and then `rejoin` on the servers of the other side.
     pub(super) fn reunite(&mut self, kept: usize, others: &[usize]) -> Result<()> {
         let mut is_kept = false;
         self.require("keep", "fork/kept-side-stopped", 2.0 * RECOVERY, |run| {
             let mut result = run.try_write_to_all(&[kept])?.map(drop);
-            if let Some(other) =
-                others.iter().find(|it| split_brain::both_take_writes(&run.cluster, kept, **it))
-            {
-                result = Err(format!("{} takes writes too", run.cluster.names(&[*other])));
+            if let Some(other) = others.iter().find(|it| {
+                split_brain::is_waiting(&run.cluster, **it)
+                    || split_brain::both_take_writes(&run.cluster, kept, **it)
+            }) {
+                result = Err(format!("{} waits, or takes writes too", run.cluster.names(&[*other])));
             }
             if result.is_err() && !is_kept {
                 // This is refused if the side only lacks a leader for the moment.

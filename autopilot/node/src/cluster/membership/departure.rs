@@ -1,8 +1,10 @@
 //! Tracks a server's progress in leaving its cluster.
 
+use raft::{ServerId, Term};
 use thiserror::Error;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -21,6 +23,16 @@ pub(crate) struct Departure {
     pub(super) attempt_lock: Mutex<()>,
     /// Cancelled by a forced leave, which ends all waiting.
     pub(super) forced: CancellationToken,
+    /// The leader holds it during each attempt at another server's removal, so that the last two of a build do not both go.
+    pub(super) comparison: Mutex<Option<Comparison>>,
+}
+
+/// Compares the replicas for a server that wants to leave, in one term of this leader.
+#[derive(Debug)]
+pub(super) struct Comparison {
+    pub(super) id: ServerId,
+    pub(super) term: Term,
+    pub(super) task: AbortOnDropHandle<Result<(), String>>,
 }
 
 /// Why a server did not leave. It remains a member, and a retry is safe.

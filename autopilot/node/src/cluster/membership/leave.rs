@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Leaves the cluster. On `Ok` the server is out of the configuration and gossip was notified. With `force` it leaves
 /// even if the cluster needs it.
 pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(), LeaveError> {
-    let Departure { stage, attempt_lock, forced } = &membership.departure;
+    let Departure { stage, attempt_lock, forced, .. } = &membership.departure;
     if force {
         forced.cancel();
     }

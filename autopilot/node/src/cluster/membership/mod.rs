@@ -12,6 +12,7 @@ pub(crate) mod no_leader;
 pub(crate) mod readiness;
 pub(crate) mod removed;
 pub(crate) mod shutdown;
+pub(crate) mod stopping;
 pub(crate) mod transfer;
 pub(crate) mod watchdog;
 

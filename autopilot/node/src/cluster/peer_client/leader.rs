@@ -241,9 +241,11 @@ impl LeaderClient {
                 Err(error) if error.may_be_retried() => error,
                 result => return result,
             };
-            let is_fenced = matches!(Status::of_data(&self.raft.current_metrics()), Status::Fenced { .. });
+            let metrics = self.raft.current_metrics();
+            let is_fenced = matches!(Status::of_data(&metrics), Status::Fenced { .. });
+            let needs_operator = is_fenced || (metrics.awaits_choice && failure != ApiError::NoLeader);
             // Only the server that first received the request retries, so that waits do not add up.
-            if hops(&call) > 0 || is_fenced || budget.is_exhausted(attempt_started, Instant::now()) {
+            if hops(&call) > 0 || needs_operator || budget.is_exhausted(attempt_started, Instant::now()) {
                 return Err(failure);
             }
             tokio::time::sleep(RETRY_PAUSE).await;

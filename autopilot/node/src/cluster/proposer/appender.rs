@@ -11,17 +11,20 @@ use autopilot_operator::http::ApiError;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use raft::repair::agreement::Check;
 use raft::sessions::Session;
 use raft::{Applied, LogIndex, Metrics, ProposeError, Raft, Role, Term};
 
 use super::batch::{self, Outbox, Outcome};
+use crate::cluster::agreement;
 use crate::cluster::disk_guard::DiskGuard;
 use crate::cluster::formats::Formats;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::builds;
+use crate::cluster::reports::fetch::fetch;
 use crate::cluster::reports::report;
 use crate::machine::CommandCheck;
-use crate::machine::command_meta::CommandMeta;
+use crate::machine::command_meta::{CommandMeta, LeaderMeta};
 use crate::machine::packed::{self, PACKED};
 use crate::system::runtime::Runtimes;
 
@@ -32,6 +35,9 @@ pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 const ENTRIES_IN_FLIGHT_MAX: usize = 256;
 /// A larger command gains nothing from sharing an entry.
 const PACKED_BYTES_MAX: usize = 4096;
+
+/// The outcome of [`check_on_members`] is a position in this list.
+const CHECKS: [Check; 3] = [Check::Unsupported, Check::Alone, Check::Quorum];
 
 /// The period in which a leader task may propose: until its server loses leadership, or a restore replaces the state.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,23 +172,27 @@ impl Appender {
         {
             return Err(self.cannot_apply(&unsupported.reason));
         }
+        let mut check = Check::Alone;
         if application.checks_commands
             && !reports.all_same_build.load(Ordering::Acquire)
             && !Session::is_opening(session)
         {
             let checked = self.to_check.send(data.clone(), Bytes::new()).await;
-            checked.unwrap_or_else(|| Err(self.replica.halted_error()))?;
+            check = CHECKS[usize::from(checked.unwrap_or_else(|| Err(self.replica.halted_error()))?[0])];
         }
         let (build_id, to_pack) = match origin {
             Origin::Forwarded { build_id } => (build_id, &self.forwarded_to_pack),
             Origin::Local | Origin::LeaderTask(_) => (application.build_id, &self.local_to_pack),
         };
         let extensions = match application.is_typed() {
-            true if application.is_durable => {
-                let leader = builds::leader_meta(&self.replica);
-                CommandMeta { build_id, unix_ms: unix_ms() }.append_to(&leader.append_to(session))
+            true => {
+                let is_database = application.is_durable;
+                let leader =
+                    if is_database { builds::leader_meta(&self.replica) } else { LeaderMeta::default() };
+                let leader = LeaderMeta { check: Some((application.build_id, check)), ..leader };
+                CommandMeta { build_id, unix_ms: unix_ms() }
+                    .append_to(&leader.append_to(session, is_database))
             }
-            true => CommandMeta { build_id, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
         // Once an entry has set the format, every member can read packed entries.
@@ -190,7 +200,7 @@ impl Appender {
             && progress.has_format_entry.load(Ordering::Acquire)
             && data.len() <= PACKED_BYTES_MAX
             && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
-        match origin {
+        let response = match origin {
             Origin::LeaderTask(Fence { term, restored }) => {
                 outcome(raft.propose_fenced(term, restored, data, extensions).await)
             }
@@ -201,7 +211,8 @@ impl Appender {
                     .unwrap_or_else(|| Err(ApiError::OutcomeUnknown(self.replica.halted_error().to_string())))
             }
             _ => outcome(raft.propose_with(data, extensions).await),
-        }
+        }?;
+        agreement::wait_for_copies(&self.replica).await.map(|()| response)
     }
 }
 
@@ -243,7 +254,8 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
     }
 }
 
-/// Asks the members that run another build to decode a batch of `length` commands, and returns their refusals.
+/// Asks the members that run another build to decode a batch of `length` commands, and returns their refusals, or
+/// else how the results are to be checked.
 ///
 /// A member that does not respond is left out until the next poll of its report, or its failure would stop all writes.
 /// If it cannot decode a command later, it stops with its data intact.
@@ -251,16 +263,30 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
 /// Members that need a later format for a command refuse it only if the others are no quorum. So the first server of such
 /// an upgrade stops no writes.
 async fn check_on_members(replica: Arc<Replica>, body: Bytes, length: usize) -> Vec<Outcome> {
-    let checks = builds::other_builds(&replica).into_iter().map(async |(id, member)| {
-        let peer = replica.cluster.leader.http_of(&member)?;
-        let response =
-            replica.cluster.leader.post_to(&peer, "/v1/agent/check", body.clone(), report::TIMEOUT).await;
+    let Replica { application, cluster, .. } = &*replica;
+    let members = builds::other_builds(&replica);
+    let reports =
+        members.iter().map(async |(id, member)| match cluster.reports.has_polled(id, member.generation()) {
+            true => cluster.reports.get(id),
+            false => fetch(cluster, id).await.map(Arc::new),
+        });
+    let checks = members.iter().map(async |(id, member)| {
+        let peer = cluster.leader.http_of(member)?;
+        let response = cluster.leader.post_to(&peer, "/v1/agent/check", body.clone(), report::TIMEOUT).await;
         if response.is_err() {
-            replica.cluster.reports.record_failure(id.clone(), member.generation(), BTreeMap::new());
+            cluster.reports.record_failure(id.clone(), member.generation(), BTreeMap::new());
         }
-        Some((id, batch::outcomes(Ok(response.ok()?), length)))
+        Some((id.clone(), batch::outcomes(Ok(response.ok()?), length)))
     });
-    let verdicts: BTreeMap<_, _> = join_all(checks).await.into_iter().flatten().collect();
+    let (reports, verdicts) = tokio::join!(join_all(reports), join_all(checks));
+    let others = || reports.iter().flatten().filter(|it| it.member.build != Some(application.build_id));
+    let check = match others().all(|it| it.records_results) {
+        false => Check::Unsupported,
+        true if others().next().is_some() => Check::Quorum,
+        true => Check::Alone,
+    };
+    let checked = Bytes::from(vec![check as u8]);
+    let verdicts: BTreeMap<_, _> = verdicts.into_iter().flatten().collect();
     let configuration = replica.raft.configuration().configuration;
     let outcome = |position: usize| {
         let can_apply = |id| match verdicts.get(id) {
@@ -274,7 +300,12 @@ async fn check_on_members(replica: Arc<Replica>, body: Bytes, length: usize) -> 
             }
             _ => false,
         };
-        verdicts.values().map(|it| &it[position]).find(is_refusal).cloned().unwrap_or(Ok(Bytes::new()))
+        verdicts
+            .values()
+            .map(|it| &it[position])
+            .find(is_refusal)
+            .cloned()
+            .unwrap_or_else(|| Ok(checked.clone()))
     };
     (0..length).map(outcome).collect()
 }

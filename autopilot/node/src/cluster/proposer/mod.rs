@@ -19,6 +19,7 @@ use autopilot_operator::http::{ApiError, Endpoint, Permission, Place, Routes};
 use axum::http::Method;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raft::fence::LEADER_TASK;
 use raft::sessions::{Session, SessionError, SessionRequest};
 use raft::{Metrics, Role};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
@@ -180,7 +181,7 @@ impl Proposer {
 
     /// Returns whether another leader, or a little time, may resolve a refusal.
     fn is_transient(&self, error: &ApiError) -> bool {
-        error.may_be_retried() && !self.needs_later_format(error)
+        error.may_be_retried() && !self.needs_later_format(error) && !self.metrics.borrow().awaits_choice
     }
 
     /// Waits until the proposals in flight leave a session, and fit in an eighth of the memory budget.
@@ -204,7 +205,7 @@ impl Proposer {
                     "the command was not applied: it is from the leader task of term {term}, which has ended"
                 )));
             }
-            self.appender.append(command.clone(), &[], Origin::LeaderTask(fence)).await
+            self.appender.append(command.clone(), LEADER_TASK, Origin::LeaderTask(fence)).await
         };
         attempts.run(attempt, |error, _| !halted.is_cancelled() && self.is_transient(error)).await
     }

@@ -61,5 +61,6 @@ pub(crate) fn leader_meta(replica: &Replica) -> LeaderMeta {
         meter: application.meter,
         revision: revision.min(application.revision),
         has_other_builds: progress.format() < application.format && !all_report_own_build(replica),
+        check: None,
     }
 }

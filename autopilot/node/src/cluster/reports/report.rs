@@ -52,6 +52,9 @@ pub(crate) struct Report {
     /// See [`Durable::revision`](crate::Durable::revision).
     #[serde(default)]
     pub(crate) revision: u32,
+    /// False in release 0.1.6.
+    #[serde(default)]
+    pub(crate) records_results: bool,
     /// The free space beside its database, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) free_bytes: Option<u64>,
@@ -144,6 +147,7 @@ impl Report {
             migrations_id: None,
             scripts: None,
             revision: 0,
+            records_results: false,
             free_bytes: None,
         }
     }

@@ -72,12 +72,20 @@ impl Reports {
     ) {
         let (mut members, mut for_autopilot) = (self.members.lock(), MemberReport::default());
         if let Some(previous) = members.remove(&id).filter(|it| it.generation == generation) {
-            let MemberReport { not_ready, low_disk_space, .. } = previous.for_autopilot;
+            let MemberReport { not_ready, is_stopping, low_disk_space, .. } = previous.for_autopilot;
+            for_autopilot.is_stopping = is_stopping;
             for_autopilot.not_ready = not_ready;
             for_autopilot.low_disk_space = low_disk_space;
         }
         for_autopilot.security = security;
         members.insert(id, Polled { generation, report: None, for_autopilot });
+    }
+
+    /// Records that this process of a member has begun to stop. A member that is not polled yet says it again.
+    pub(crate) fn record_stop(&self, id: &ServerId, generation: u64) {
+        if let Some(polled) = self.members.lock().get_mut(id).filter(|it| it.generation == generation) {
+            polled.for_autopilot.is_stopping = true;
+        }
     }
 
     pub(crate) fn retain(&self, is_member: impl Fn(&ServerId) -> bool) {

@@ -3,10 +3,12 @@
 //!
 //! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Write};
 
 use parking_lot::RwLock;
+use rmp::Marker;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -55,22 +57,12 @@ impl Defaults {
         names: &Names,
         out: &mut dyn Write,
     ) -> io::Result<()> {
-        let mut values = BTreeMap::new();
-        if !names.is_empty() {
-            fields(bytes, names, |field| {
-                let value =
-                    || bytes.get(Some(field.value.clone()).filter(|range| range.len() <= VALUE_BYTES_MAX)?);
-                values
-                    .entry(field_id(&field))
-                    .or_insert_with(value)
-                    .take_if(|first| Some(&*first) != value().as_ref());
-            });
-        }
-        bytes.check_reads()?;
-        values.retain(|id, value| {
-            value
-                .as_ref()
-                .is_some_and(|value| self.is_default(*id, value, || default_of::<T>(*id, bytes, names)))
+        let mut values = uniform_values(bytes, names)?;
+        values.retain(|id, (_, value)| {
+            let has_capacity = || self.0.read().len() < FIELDS_MAX || self.0.read().contains_key(id);
+            value.is_some()
+                && has_capacity()
+                && self.with_default::<T, _>(*id, bytes, names, |default| default == value.as_deref())
         });
         let mut editor = Editor::new(bytes, out, Vec::new());
         let mut written = Ok(());
@@ -87,18 +79,79 @@ impl Defaults {
         written.and_then(|()| editor.finish()).and_then(|()| bytes.check_reads())
     }
 
-    fn is_default(&self, id: u64, value: &[u8], find: impl FnOnce() -> Option<Vec<u8>>) -> bool {
-        let cache = self.0.read();
-        if let Some(default) = cache.get(&id) {
-            return default.as_deref() == Some(value);
+    /// Returns the sorted paths of the fields that hold nothing wherever they occur: their default or, without one, a zero. The
+    /// latter lets a new version declare a default for a field that has none.
+    pub(super) fn unused_paths<T: Serialize + DeserializeOwned>(
+        &self,
+        bytes: &Encoded<'_>,
+        names: &Names,
+    ) -> io::Result<Vec<u64>> {
+        let mut paths = BTreeMap::new();
+        for (id, (path, value)) in uniform_values(bytes, names)? {
+            let is_unused = value.is_some_and(|value| {
+                self.with_default::<T, _>(id, bytes, names, |default| {
+                    default.map_or_else(|| is_zero(&value), |it| *it == *value)
+                })
+            });
+            *paths.entry(path).or_insert(true) &= is_unused;
         }
-        let has_capacity = cache.len() < FIELDS_MAX;
-        drop(cache);
-        has_capacity && {
-            let default = find();
-            self.0.write().entry(id).or_insert(default).as_deref() == Some(value)
-        }
+        bytes.check_reads()?;
+        Ok(paths.into_iter().filter_map(|(path, is_unused)| is_unused.then_some(path)).collect())
     }
+
+    fn with_default<T: Serialize + DeserializeOwned, R>(
+        &self,
+        id: u64,
+        bytes: &Encoded<'_>,
+        names: &Names,
+        read: impl FnOnce(Option<&[u8]>) -> R,
+    ) -> R {
+        if let Some(default) = self.0.read().get(&id) {
+            return read(default.as_deref());
+        }
+        let default = default_of::<T>(id, bytes, names);
+        let result = read(default.as_deref());
+        let mut cache = self.0.write();
+        if cache.len() < FIELDS_MAX {
+            cache.insert(id, default);
+        }
+        result
+    }
+}
+
+/// For each [`field_id`], the path, and the value if it is small and the same wherever the field occurs.
+type Values<'a> = BTreeMap<u64, (u64, Option<Cow<'a, [u8]>>)>;
+
+fn uniform_values<'a>(bytes: &'a Encoded<'a>, names: &Names) -> io::Result<Values<'a>> {
+    let mut values = Values::new();
+    if !names.is_empty() {
+        fields(bytes, names, |field| {
+            let value =
+                || bytes.get(Some(field.value.clone()).filter(|range| range.len() <= VALUE_BYTES_MAX)?);
+            let (_, first) = values.entry(field_id(&field)).or_insert_with(|| (field.path, value()));
+            first.take_if(|first| Some(&*first) != value().as_ref());
+        });
+    }
+    bytes.check_reads().map(|()| values)
+}
+
+/// Whether it is `None`, false, the number zero, or an empty text or collection.
+fn is_zero(value: &[u8]) -> bool {
+    use Marker as M;
+    let Some((marker, rest)) = value.split_first() else { return false };
+    let may_be = matches!(
+        M::from_u8(*marker),
+        M::Null
+            | M::False
+            | M::FixPos(0)
+            | M::F32
+            | M::F64
+            | M::FixStr(0)
+            | M::Bin8
+            | M::FixArray(0)
+            | M::FixMap(0)
+    );
+    may_be && rest.iter().all(|byte| *byte == 0)
 }
 
 fn default_of<T: Serialize + DeserializeOwned>(

@@ -58,6 +58,17 @@ pub(super) fn digest_with_names(value: &impl Serialize) -> Result<(u64, Names), 
     Ok((value.serialize(&mut digester)?, digester.names.unwrap_or_default()))
 }
 
+/// A hash that leaves out the fields with these sorted [paths](super::msgpack::Field::path) and those with nothing in them, and
+/// ignores the width of integers. Also returns whether the value has any field.
+pub(super) fn portable(
+    value: &impl Serialize,
+    order: SequenceOrder,
+    omitted: &[u64],
+) -> Result<(u64, bool), Error> {
+    let mut digester = Digester { order, omitted: Some(omitted), ..Digester::default() };
+    Ok((digester.hash(value)?, digester.has_fields))
+}
+
 /// Returns the path of the innermost field in which two values differ, such as `.jobs.owner`; `None` if they are equal.
 pub(crate) fn difference<T: Serialize>(
     left: &T,
@@ -76,12 +87,12 @@ pub(crate) fn difference<T: Serialize>(
 }
 
 /// Combines a hash with one more value.
-pub(super) const fn mix(hash: u64, value: u64) -> u64 {
+pub(crate) const fn mix(hash: u64, value: u64) -> u64 {
     let hash = (hash.rotate_left(23) ^ value).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
 }
 
-pub(super) fn mix_bytes(hash: u64, bytes: &[u8]) -> u64 {
+pub(crate) fn mix_bytes(hash: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks();
     let rest = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
     let words = words.iter().map(|word| u64::from_le_bytes(*word));
@@ -99,7 +110,7 @@ enum Kind {
 }
 
 #[derive(Default)]
-struct Digester {
+struct Digester<'o> {
     order: SequenceOrder,
     /// The type of the value that is being serialized.
     type_name: &'static str,
@@ -107,9 +118,13 @@ struct Digester {
     /// For each path, the sum of the hashes of the values there.
     sums: Option<BTreeMap<Vec<&'static str>, u64>>,
     path: Vec<&'static str>,
+    /// Set for a [`portable`] hash, which also keeps the next two.
+    omitted: Option<&'o [u64]>,
+    path_hash: u64,
+    has_fields: bool,
 }
 
-impl Digester {
+impl<'o> Digester<'o> {
     fn hash<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<u64, Error> {
         self.type_name = std::any::type_name::<T>();
         value.serialize(self)
@@ -119,17 +134,24 @@ impl Digester {
         self.order == SequenceOrder::ByType && keeps_order(self.type_name)
     }
 
-    fn enter(&mut self, name: &'static str) {
+    /// Returns the hash of the path outside it.
+    fn enter(&mut self, name: &'static str) -> u64 {
+        let outer = self.path_hash;
+        if self.omitted.is_some() {
+            self.path_hash = mix_bytes(outer, name.as_bytes());
+        }
         if let Some(names) = &mut self.names {
             names.insert(name);
         }
         if self.sums.is_some() {
             self.path.push(name);
         }
+        outer
     }
 
     /// Ends the field or variant whose value has this hash.
-    fn leave(&mut self, name: &'static str, hash: u64) -> u64 {
+    fn leave(&mut self, name: &'static str, hash: u64, outer: u64) -> u64 {
+        self.path_hash = outer;
         if let Some(sums) = &mut self.sums {
             let sum = sums.entry(self.path.clone()).or_default();
             *sum = sum.wrapping_add(hash);
@@ -138,30 +160,34 @@ impl Digester {
         mix_bytes(hash, name.as_bytes())
     }
 
-    fn named<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<u64, Error> {
-        self.enter(name);
+    /// Returns `None` for a field that is left out.
+    fn field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<Option<u64>, Error> {
+        let outer = self.enter(name);
         let hash = self.hash(value)?;
-        Ok(self.leave(name, hash))
+        self.has_fields = true;
+        let is_omitted = self.omitted.is_some_and(|paths| {
+            hash == mix(Kind::Compound as u64, 0) || paths.binary_search(&self.path_hash).is_ok()
+        });
+        Ok(Some(self.leave(name, hash, outer)).filter(|_| !is_omitted))
     }
 
-    fn compound(&mut self, ordered: bool, variant: Option<&'static str>) -> Compound<'_> {
-        if let Some(variant) = variant {
-            self.enter(variant);
-        }
+    fn compound(&mut self, ordered: bool, variant: Option<&'static str>) -> Compound<'_, 'o> {
+        let variant = variant.map(|name| (name, self.enter(name)));
         Compound { digester: self, ordered, variant, hash: 0, key: 0 }
     }
 }
 
-struct Compound<'a> {
-    digester: &'a mut Digester,
+struct Compound<'a, 'o> {
+    digester: &'a mut Digester<'o>,
     ordered: bool,
-    variant: Option<&'static str>,
+    /// With the hash of the path outside it.
+    variant: Option<(&'static str, u64)>,
     hash: u64,
     /// The hash of the current map key.
     key: u64,
 }
 
-impl Compound<'_> {
+impl Compound<'_, '_> {
     const fn add(&mut self, hash: u64) {
         self.hash = if self.ordered { mix(self.hash, hash) } else { self.hash.wrapping_add(mix(0, hash)) };
     }
@@ -172,33 +198,37 @@ impl Compound<'_> {
 
     fn finish(self) -> u64 {
         let hash = mix(Kind::Compound as u64, self.hash);
-        self.variant.map_or(hash, |variant| self.digester.leave(variant, hash))
+        self.variant.map_or(hash, |(name, outer)| self.digester.leave(name, hash, outer))
     }
 }
 
 macro_rules! numbers {
-    ($($method:ident($type:ty) = $kind:literal $(by $bits:ident)?),*) => {$(
+    ($($method:ident($type:ty) = $kind:literal $(by $bits:ident)? $(or $wide:ty)?),*) => {$(
         fn $method(self, value: $type) -> Result<u64, Error> {
+            $(if self.omitted.is_some() {
+                return Ok(mix_bytes(5, &<$wide>::from(value).to_le_bytes()));
+            })?
             Ok(mix_bytes($kind, &value$(.$bits())?.to_le_bytes()))
         }
     )*};
 }
 
-impl<'a> Serializer for &'a mut Digester {
+impl<'a, 'o> Serializer for &'a mut Digester<'o> {
     type Ok = u64;
     type Error = Error;
-    type SerializeSeq = Compound<'a>;
-    type SerializeTuple = Compound<'a>;
-    type SerializeTupleStruct = Compound<'a>;
-    type SerializeTupleVariant = Compound<'a>;
-    type SerializeMap = Compound<'a>;
-    type SerializeStruct = Compound<'a>;
-    type SerializeStructVariant = Compound<'a>;
+    type SerializeSeq = Compound<'a, 'o>;
+    type SerializeTuple = Compound<'a, 'o>;
+    type SerializeTupleStruct = Compound<'a, 'o>;
+    type SerializeTupleVariant = Compound<'a, 'o>;
+    type SerializeMap = Compound<'a, 'o>;
+    type SerializeStruct = Compound<'a, 'o>;
+    type SerializeStructVariant = Compound<'a, 'o>;
 
     numbers! {
-        serialize_i8(i8) = 1, serialize_i16(i16) = 2, serialize_i32(i32) = 3, serialize_i64(i64) = 4,
-        serialize_i128(i128) = 5, serialize_u8(u8) = 6, serialize_u16(u16) = 7, serialize_u32(u32) = 8,
-        serialize_u64(u64) = 9, serialize_u128(u128) = 10, serialize_f32(f32) = 11 by to_bits,
+        serialize_i8(i8) = 1 or i128, serialize_i16(i16) = 2 or i128, serialize_i32(i32) = 3 or i128,
+        serialize_i64(i64) = 4 or i128, serialize_i128(i128) = 5, serialize_u8(u8) = 6 or i128,
+        serialize_u16(u16) = 7 or i128, serialize_u32(u32) = 8 or i128, serialize_u64(u64) = 9 or i128,
+        serialize_u128(u128) = 10, serialize_f32(f32) = 11 by to_bits,
         serialize_f64(f64) = 12 by to_bits
     }
 
@@ -257,10 +287,12 @@ impl<'a> Serializer for &'a mut Digester {
         variant: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        self.named(variant, value)
+        let outer = self.enter(variant);
+        let hash = self.hash(value)?;
+        Ok(self.leave(variant, hash, outer))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Compound<'a>, Error> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<Compound<'a, 'o>, Error> {
         Ok(self.compound(self.is_ordered_by_type(), None))
     }
 
@@ -275,11 +307,11 @@ impl<'a> Serializer for &'a mut Digester {
         Ok(compound.finish())
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Compound<'a>, Error> {
+    fn serialize_tuple(self, _: usize) -> Result<Compound<'a, 'o>, Error> {
         Ok(self.compound(true, None))
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, Error> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Compound<'a, 'o>, Error> {
         Ok(self.compound(true, None))
     }
 
@@ -289,15 +321,15 @@ impl<'a> Serializer for &'a mut Digester {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Compound<'a>, Error> {
+    ) -> Result<Compound<'a, 'o>, Error> {
         Ok(self.compound(true, Some(variant)))
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a>, Error> {
+    fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a, 'o>, Error> {
         Ok(self.compound(self.is_ordered_by_type(), None))
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, Error> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a, 'o>, Error> {
         Ok(self.compound(true, None))
     }
 
@@ -307,14 +339,14 @@ impl<'a> Serializer for &'a mut Digester {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Compound<'a>, Error> {
+    ) -> Result<Compound<'a, 'o>, Error> {
         Ok(self.compound(true, Some(variant)))
     }
 }
 
 macro_rules! compound {
     ($trait:ident { $($methods:tt)* }) => {
-        impl ser::$trait for Compound<'_> {
+        impl ser::$trait for Compound<'_, '_> {
             type Ok = u64;
             type Error = Error;
 
@@ -325,19 +357,20 @@ macro_rules! compound {
             }
         }
     };
-    ($trait:ident, $method:ident $(, $more:item)?) => {
+    ($trait:ident, $method:ident) => {
         compound!($trait {
             fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
                 self.element(value)
             }
-
-            $($more)?
         });
     };
     ($trait:ident) => {
         compound!($trait {
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
-                self.digester.named(name, value).map(|hash| self.add(hash))
+                if let Some(hash) = self.digester.field(name, value)? {
+                    self.add(hash);
+                }
+                Ok(())
             }
         });
     };
@@ -349,10 +382,14 @@ compound!(SerializeTupleStruct, serialize_field);
 compound!(SerializeTupleVariant, serialize_field);
 compound!(SerializeStruct);
 compound!(SerializeStructVariant);
-compound!(
-    SerializeMap,
-    serialize_value,
+compound!(SerializeMap {
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.digester.hash(key).map(|hash| self.key = hash)
     }
-);
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        let outer = self.digester.path_hash;
+        self.digester.path_hash = mix(outer, 0);
+        self.element(value).map(|()| self.digester.path_hash = outer)
+    }
+});

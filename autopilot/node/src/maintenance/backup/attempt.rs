@@ -142,7 +142,7 @@ impl Attempts {
 pub(super) async fn update_position(raft: &Raft, directory: &Directory) -> bool {
     let side = raft.side().await;
     let metrics = raft.current_metrics();
-    let side = side.ok().filter(|_| !Status::of_data(&metrics).awaits_choice());
+    let side = side.ok().filter(|_| !Status::of_data(&metrics).awaits_choice() && !metrics.awaits_choice);
     let is_undisputed = side.is_some();
     *directory.position.lock() = side.map_or(Position::Disputed, |side| Position::At(Box::new(side.history)));
     is_undisputed

@@ -232,6 +232,7 @@ fn write_error(error: io::Error) -> ApiError {
 fn restore_error(error: RestoreError) -> ApiError {
     match error {
         RestoreError::NotLeader { .. } => ApiError::NoLeader,
+        RestoreError::AwaitsChoice => raft::ReadError::AwaitsChoice.into(),
         RestoreError::OutcomeUnknown => ApiError::OutcomeUnknown(error.to_string()),
         RestoreError::Rejected(cause) if cause.kind() == io::ErrorKind::StorageFull => write_error(cause),
         RestoreError::Rejected(_) => ApiError::BadRequest(error.to_string()),

@@ -240,6 +240,7 @@ impl Recoverer {
     /// Says where the old data is. Entries that the source lacks may exist nowhere else, so they must be kept.
     async fn save_before_join(&self, source: &Peer) -> Result<String, Failure> {
         let source = meeting::ask(&self.replica, source).await.ok_or("the source does not respond")?;
+        let _alone = self.replica.progress.results.decide_alone();
         if !self.replica.raft.side().await?.may_have_unique_writes(&source.side) {
             return Ok(old_state::save(&self.replica).await);
         }
@@ -262,6 +263,8 @@ impl Recoverer {
     /// Checks that the recovered snapshot fits, because a failure to store it stops the server.
     async fn prepare_bootstrap(&self) -> Result<(), Failure> {
         let Replica { application, budget, raft, .. } = &*self.replica;
+        // Without a quorum, no tentative result would ever be confirmed.
+        let _alone = self.replica.progress.results.decide_alone();
         doubts::check_not_waiting(&self.replica).await?;
         // A state machine on disk needs a snapshot to return to after a crash. One also makes the estimate exact.
         let is_in_memory = application.is_typed_in_memory() || application.is_builtin_kv_store();
@@ -276,7 +279,7 @@ impl Recoverer {
         let peers = &self.replica.cluster.peers;
         match action {
             Action::Bootstrap(members) => {
-                let _alone = self.replica.progress.doubts.decide_alone();
+                let _alone = self.replica.progress.decide_alone();
                 Ok(raft.recover(expected, members.clone()).await)
             }
             Action::Join { source, address, is_initial_member } => {

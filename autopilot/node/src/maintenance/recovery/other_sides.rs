@@ -69,10 +69,10 @@ impl OtherSides {
         self.met.lock().iter().map(|it| it.peer.clone()).collect()
     }
 
-    /// Whether another side serves beside this server's, or may do so.
+    /// Whether another side has a leader beside this server's, or may have.
     pub(crate) fn do_both_serve(&self, replica: &Replica) -> bool {
         let (metrics, met) = (replica.raft.current_metrics(), self.met.lock());
-        let is_unknown = met.is_empty() && !metrics.undecided.is_empty();
+        let is_unknown = met.is_empty() && (metrics.awaits_choice || !metrics.undecided.is_empty());
         metrics.leader.is_some() && (is_unknown || met.iter().any(|it| it.introduction.serves()))
     }
 
@@ -280,6 +280,7 @@ async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) 
     }
     let condition = match (other.is_fenced, other.side.has_leader) {
         (true, _) => "has stopped serving",
+        _ if other.side.is_waiting() => "waits for `keep`",
         (_, true) => "may still serve",
         _ => "has no leader",
     };

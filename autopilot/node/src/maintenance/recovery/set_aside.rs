@@ -1,22 +1,24 @@
 //! Keeps the data of a server that moves to another history. Only an operator deletes it.
 //!
 //! `set-aside-TIME` is a data directory of its own, because the end of the log may hold acknowledged writes that the
-//! server does not know to be committed. `backup.snap` in it has the committed state. The directory of an
-//! [old leader](old_leader) has only that file.
+//! server does not know to be committed. `backup.snap` in it has the committed state. The directory of a
+//! state that [a deploy has overruled](before_restore) has only that file.
 
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use autopilot_operator::clock::unix_ms;
 use raft::EntryId;
 use raft::core::SnapshotMeta;
-use tokio_util::sync::CancellationToken;
 
 use crate::cluster::old_leader;
 use crate::cluster::replica::Replica;
 use crate::config::application::{self, Application};
 use crate::machine::envelope::BeforeRestore;
+use crate::machine::progress::Progress;
 use crate::maintenance::backup::archive;
 use crate::system::disk::volume;
 use crate::system::files;
@@ -33,6 +35,7 @@ pub(super) async fn newest(replica: &Replica) -> Option<PathBuf> {
 
 /// Returns the new directory, which is durable. The log must not grow meanwhile.
 pub(super) async fn save(replica: &Replica) -> io::Result<PathBuf> {
+    let _alone = replica.progress.results.decide_alone();
     let snapshot = archive::open_current(&replica.raft).await.map_err(io::Error::other)?;
     replica.budget.make_room(snapshot.0.size).await?;
     let data_dir = std::path::absolute(&replica.config.data_dir)?;
@@ -44,16 +47,20 @@ pub(super) async fn save(replica: &Replica) -> io::Result<PathBuf> {
     files::unblock(move || create(&data_dir, |directory| fill(&data_dir, directory))).await
 }
 
-/// Returns the function that keeps an [old leader's](old_leader) state before a snapshot replaces it. A leader that catches up
-/// from the log needs none, because the next comparison finds what the others lack.
-pub(crate) fn for_old_leader(
+/// Returns the function that keeps a state before a snapshot replaces it, if that may have the only copy of acknowledged
+/// effects: another build has overruled the one that led, or this server is an [old leader](old_leader).
+pub(crate) fn before_restore(
     data_dir: &Path,
     application: &Application,
-    stopping: &CancellationToken,
+    progress: &Arc<Progress>,
 ) -> BeforeRestore {
-    let (data_dir, application, stopping) = (data_dir.to_owned(), application.clone(), stopping.clone());
+    let (data_dir, application, progress) = (data_dir.to_owned(), application.clone(), Arc::clone(progress));
+    // A build that keeps being overruled must not fill the disk.
+    let is_kept = AtomicBool::new(false);
     Box::new(move |machine, last| {
-        if old_leader::load(&data_dir) != Some(last.term) {
+        let is_overruled =
+            progress.keeps_old_state.load(Ordering::Relaxed) && !is_kept.swap(true, Ordering::Relaxed);
+        if !is_overruled && old_leader::load(&data_dir) != Some(last.term) {
             return;
         }
         let fill = |directory: &Path| {
@@ -61,9 +68,9 @@ pub(crate) fn for_old_leader(
             machine.snapshot()(&mut state)?;
             let meta = SnapshotMeta { last, size: state.stream_position()?, ..SnapshotMeta::default() };
             state.rewind()?;
-            archive::write(&directory.join(BACKUP), (meta, Box::new(state)), &application, &stopping)
+            archive::write(&directory.join(BACKUP), (meta, Box::new(state)), &application, &progress.stopping)
         };
-        let why = "this server led during a deploy, so the others may lack its last writes";
+        let why = "this server's build led during a deploy that changed results, so the others may lack what it acknowledged";
         match create(&data_dir, fill) {
             Ok(path) => tracing::warn!("{why}; its state is in {}", path.display()),
             Err(error) => tracing::error!(%error, "{why}, but its state cannot be kept"),

@@ -11,6 +11,7 @@ use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Repl
 use axum::http::Method;
 use futures_util::future::join_all;
 use raft::fence::{Fence, Reason, Side};
+use raft::repair::agreement::is_quorum;
 use raft::repair::plan::Action;
 use raft::repair::{Failure, PATIENCE_MAX};
 use raft::{Configuration, EntryId, Metrics, RepairError, Server, Suffrage};
@@ -123,19 +124,21 @@ impl Recoverer {
     /// Like [`Recoverer::own_side`], unless they and this server are no quorum.
     async fn own_quorum(&self, members: &Configuration) -> Result<Servers, ApiError> {
         let (own_id, servers) = (&self.replica.cluster.id, self.own_side(members).await?);
-        let responds =
-            |voter: &&Server| voter.id == *own_id || servers.iter().any(|(_, it)| it.id == voter.id);
-        let has_quorum = members.quorum_sets().all(|set| {
-            let voters = || set.iter().filter(|it| it.suffrage == Suffrage::Voter);
-            2 * voters().filter(responds).count() > voters().count()
-        });
-        has_quorum.then_some(servers).ok_or_else(|| {
-            refused(
-                "this side could not elect a leader; start its other voters, with this release, or, if they are lost, stop \
-                 the other side, run `autopilot operator raft recover` here, start the other side without its clients, and \
-                 repeat this",
-            )
-        })
+        if is_quorum(members, |id| id == own_id || servers.iter().any(|(_, it)| it.id == *id)) {
+            return Ok(servers);
+        }
+        let if_lost = match self.replica.raft.current_metrics().fence.as_ref().is_some_and(Fence::is_chosen) {
+            true => {
+                "stop this server and run `autopilot operator raft detach`, which makes its data a separate cluster"
+            }
+            false => {
+                "stop the other side, run `autopilot operator raft recover` here, start the other side without its clients, and \
+                 repeat this"
+            }
+        };
+        Err(refused(&format!(
+            "this side could not elect a leader; start its other voters, with this release, or, if they are lost, {if_lost}"
+        )))
     }
 
     /// Returns the plan, the servers of the other side, and those of this one.
@@ -144,7 +147,10 @@ impl Recoverer {
         let metrics = self.replica.raft.current_metrics();
         let own = self.side().await?;
         others.extend(self.third_sides(&own, &others).await);
-        if others.is_empty() && !Status::of_data(&metrics).awaits_choice() && metrics.undecided.is_empty() {
+        let is_open = Status::of_data(&metrics).awaits_choice()
+            || metrics.awaits_choice
+            || !metrics.undecided.is_empty();
+        if others.is_empty() && !is_open {
             return Err(refused("this server is not fenced, has no conflict, and meets no other side"));
         }
         let mut plan = KeepPlan::default();
@@ -238,7 +244,7 @@ impl Recoverer {
         let metrics = self.replica.raft.current_metrics();
         // A disputed side with a quorum is only holding an election.
         let may_rejoin = match self.replica.status() {
-            Status::Disputed => self.own_quorum(&metrics.configuration).await.is_err(),
+            Status::Disputed | Status::Waiting => self.own_quorum(&metrics.configuration).await.is_err(),
             status => status.awaits_choice(),
         };
         if !may_rejoin {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use autopilot_operator::api::repair::{LostServer, RecoveryPlan, Survivor};
-use raft::fence::{Reason, Side};
 use raft::repair::plan::{self, Plan, Report, Response};
 use raft::{Relation, ServerId};
 
@@ -117,12 +116,6 @@ fn about_replaced_log(
 
 /// Says which side is fenced if the lost servers return.
 fn about_returning_servers(source: &Report, name: &str) -> Vec<String> {
-    if source.side.as_ref().and_then(Side::fence).is_some_and(|it| matches!(it.reason, Reason::Chosen(_))) {
-        return vec![format!(
-            "An operator has chosen another side over that of {name}. If that side returns, it fences this cluster, whatever \
-             clients have written, until you run `operator raft keep` here."
-        )];
-    }
     let is_in_place = source.configuration.server(&source.id).is_some_and(|it| it.address == source.address);
     let fence = if is_in_place {
         format!(
@@ -131,7 +124,9 @@ fn about_returning_servers(source: &Report, name: &str) -> Vec<String> {
         )
     } else {
         format!(
-            "{name} has a new address, so a lost server that returns is fenced only if its join addresses lead here."
+            "{name} has a new address, so a lost server that returns is fenced only if its join addresses lead here. If this is a \
+             copy and its original still runs, the original stops serving once it meets this cluster and a client has written \
+             here. For a drill, stop this server and run `autopilot operator raft detach` instead."
         )
     };
     vec![
@@ -140,7 +135,7 @@ fn about_returning_servers(source: &Report, name: &str) -> Vec<String> {
             "If they form a quorum, and their log proves that {name} has an outdated copy of a disk, they are not fenced. They \
              then fence this cluster, unless a client has written to it."
         ),
-        "If they form a quorum and neither side is fenced, both sides serve, and raise related-cluster until you run \
+        "If neither side is fenced when they meet, each side stops serving if clients have written to the other, until you run \
          `operator raft keep`."
             .to_owned(),
         "Keep clients away from the lost servers until they are fenced or have rejoined: keep them off, or out of DNS \

@@ -1,7 +1,7 @@
 //! Which members have which state, while the replicas differ. It is part of the control state, so every leader knows it
 //! before it decides on a departure.
 //!
-//! It is a [note](crate::machine::control::notes) whose text is [`PREFIX`], the groups as JSON, and perhaps [`AFTER_DEPLOY`]. Its
+//! It is a [note](crate::machine::control::notes) whose text is [`PREFIX`], the groups as JSON, and perhaps a suffix for its [`Origin`]. Its
 //! number is the comparison's log index.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +14,18 @@ use crate::machine::control::{Control, ControlState, notes};
 
 const PREFIX: &str = "distinct states: ";
 const AFTER_DEPLOY: &str = " across builds";
+/// Release 0.1.6 takes the first space for a part of the JSON.
+const EXACT: &str = "  across builds";
+
+/// What may have caused a difference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Damage,
+    /// No majority may settle it.
+    Deploy,
+    /// Like `Deploy`, if the digests of a state in memory had its default values, as those of release 0.1.6 do.
+    DeployOrNewField,
+}
 
 /// The members that have each state. A single group has the state that an operator has chosen, and that the others may still
 /// have to copy.
@@ -39,15 +51,20 @@ impl Difference {
         Self(groups)
     }
 
-    /// Returns whether a deploy may have caused the stored difference.
-    pub(super) fn is_after_deploy(control: &ControlState) -> bool {
-        notes::latest(control, PREFIX).is_some_and(|(text, _)| text.ends_with(AFTER_DEPLOY))
+    pub(super) fn origin(control: &ControlState, application: &Application) -> Origin {
+        match notes::latest(control, PREFIX) {
+            Some((text, _)) if !text.ends_with(AFTER_DEPLOY) => Origin::Damage,
+            Some((text, _)) if !text.ends_with(EXACT) && application.is_typed_in_memory() => {
+                Origin::DeployOrNewField
+            }
+            Some(_) => Origin::Deploy,
+            None => Origin::Damage,
+        }
     }
 
-    /// Returns whether the last server with each state must stay a member. A new field alone changes the digest of a state in
-    /// memory, so every deploy that adds one would need an operator.
+    /// Returns whether the last server with each state must stay a member. A new field must not need an operator.
     pub(crate) fn holds_servers(control: &ControlState, application: &Application) -> bool {
-        !(application.is_typed_in_memory() && Self::is_after_deploy(control))
+        Self::origin(control, application) != Origin::DeployOrNewField
     }
 
     /// Returns whether an operator has yet to choose a state.
@@ -90,9 +107,13 @@ impl Difference {
         &self,
         control: &Control,
         index: LogIndex,
-        is_after_deploy: bool,
+        origin: Origin,
     ) -> Result<(), ProposeError> {
-        let suffix = if is_after_deploy { AFTER_DEPLOY } else { "" };
+        let suffix = match origin {
+            Origin::Damage => "",
+            Origin::Deploy => EXACT,
+            Origin::DeployOrNewField => AFTER_DEPLOY,
+        };
         let text = (!self.0.is_empty()).then(|| self.encode() + suffix);
         // A later comparison may have overtaken this one.
         if notes::latest(&control.state(), PREFIX).is_some_and(|(_, stored)| stored > index.0) {
@@ -106,7 +127,7 @@ impl Difference {
         let mut groups = self.0.clone();
         loop {
             let id = format!("{PREFIX}{}", serde_json::to_string(&groups).expect("texts are always JSON"));
-            if id.len() + AFTER_DEPLOY.len() <= ID_BYTES_MAX {
+            if id.len() + EXACT.len() <= ID_BYTES_MAX {
                 return id;
             }
             groups.iter_mut().max_by_key(|group| group.len()).and_then(BTreeSet::pop_last);

@@ -10,6 +10,7 @@ pub(crate) mod events;
 pub(crate) mod handle;
 pub(crate) mod identity;
 pub(crate) mod old_state;
+mod portable;
 pub(crate) mod rebuild;
 pub(crate) mod record;
 pub(crate) mod rejoin;

@@ -15,8 +15,9 @@
 //!
 //! Any other difference raises the finding `replicas-differ`. The cluster then stores which members have which state (see
 //! `difference`), so that every leader keeps the last one with each. That lasts until a comparison finds no difference, or the
-//! members with all other states are forced out. A state in memory is not kept in this way after a deploy, because a new field
-//! alone changes its digest.
+//! members with all other states are forced out.
+//!
+//! A new field changes the digest of a state in memory. So while builds differ, the members also compute a `portable` one.
 //!
 //! A server whose database cannot be read can be rebuilt too.
 
@@ -35,8 +36,9 @@ use raft::repair::{self, Builds, Comparison};
 use raft::{Configuration, DigestError, LogIndex, Role, ServerId, Term};
 use serde::{Deserialize, Serialize};
 
-use super::difference::Difference;
+use super::difference::{Difference, Origin};
 use super::handle::{Repairer, Request, VERDICT_PATH};
+use super::portable;
 use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::replica::Replica;
@@ -51,9 +53,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default for a verification requested over HTTP, which must end before a forwarding server gives up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A copy does not end a difference that a new field causes, so the advice for different builds has a second way out.
-const CHOOSE_ACROSS_BUILDS: &str = "a new field alone also changes the digest, so compare each side with stale reads; if the \
-    build that stays has all the data, finish the deploy, and remove a server that is held back with `autopilot leave --force` \
+/// A copy does not end a difference that the builds cause, so the advice has a second way out.
+const CHOOSE_ACROSS_BUILDS: &str = "compare each side with stale reads; if the build that stays has all the data, as when it has \
+    only filled or dropped a field, finish the deploy, and remove a server that is held back with `autopilot leave --force` \
     or, if it is down, `operator raft remove-peer --force`; otherwise fix that build or stop the writes, and run: autopilot \
     operator raft verify --keep NAME";
 const CHOOSE: &str = "choose the state to keep, by stale reads against each side; fix apply \
@@ -134,11 +136,22 @@ impl Verifier {
         Difference::load(&self.replica.control.state(), &self.replica.raft.configuration().configuration)
     }
 
-    /// Returns whether a deploy may have caused a difference, which no majority may then settle.
-    fn is_after_deploy(&self, configuration: &Configuration, digests: &Digests) -> bool {
+    /// `is_exact` says that a new field cannot explain a difference among these digests.
+    fn origin(&self, configuration: &Configuration, digests: &Digests, is_exact: bool) -> Origin {
         let members: Vec<Builds> = digests.values().flatten().map(|(_, builds)| builds.clone()).collect();
-        (self.difference().is_open() && Difference::is_after_deploy(&self.replica.control.state()))
-            || Builds::may_explain(configuration, &known(digests), &members)
+        let (stored, known) = (self.difference(), known(digests));
+        let earlier = match stored.is_open() {
+            true => Difference::origin(&self.replica.control.state(), &self.replica.application),
+            false => Origin::Damage,
+        };
+        // A silent member keeps its place in the stored difference.
+        let is_carried_over = stored.0.iter().flatten().any(|id| !known.contains_key(id));
+        match earlier {
+            Origin::Damage if !Builds::may_explain(configuration, &known, &members) => Origin::Damage,
+            Origin::DeployOrNewField if is_carried_over => earlier,
+            _ if is_exact => Origin::Deploy,
+            _ => Origin::DeployOrNewField,
+        }
     }
 
     fn describe_difference(&self) -> Option<String> {
@@ -167,15 +180,22 @@ impl Verifier {
             return None;
         }
         drop(self.requested.lock().await);
-        match self.verify(TIMEOUT, None).await {
+        match self.verify(TIMEOUT, None, false).await {
             Err(ApiError::NotImplemented(_)) => None,
             result => Some(result.is_ok()),
         }
     }
 
-    /// `keep` is the member whose state an operator has declared sound.
-    async fn verify(&self, timeout: Duration, keep: Option<&ServerId>) -> Result<Verification, ApiError> {
+    /// `keep` is the member whose state an operator has declared sound. `is_across_builds` is for a caller that has seen
+    /// different builds before the next poll.
+    async fn verify(
+        &self,
+        timeout: Duration,
+        keep: Option<&ServerId>,
+        is_across_builds: bool,
+    ) -> Result<Verification, ApiError> {
         let raft = &self.replica.raft;
+        portable::prepare(&self.replica, is_across_builds).await;
         let requested = tokio::time::timeout(timeout, raft.request_digests()).await;
         // The log entry that requests the digests changes nothing, so a retry is safe even if it was committed.
         let raft::EntryId { term, index } = requested.ok().and_then(Result::ok).ok_or(ApiError::NoLeader)?;
@@ -191,15 +211,26 @@ impl Verifier {
                 self.replica.while_working(&server.id, timeout, self.digest_of(&server.id, index)).await;
             (server.id.clone(), digest.unwrap_or(Err(NoDigest::TimedOut(timeout))))
         });
-        let digests: Digests = join_all(requests).await.into_iter().collect();
-        let is_after_deploy = self.is_after_deploy(&configuration, &digests);
-        let Comparison { result, verdicts } =
-            self.compare(&configuration, index, &digests, keep, is_after_deploy).await?;
+        let mut digests: Digests = join_all(requests).await.into_iter().collect();
+        let plain = known(&digests);
+        let comparable = portable::comparable(&self.replica, index, &plain).await;
+        for (id, state) in comparable.iter().flatten() {
+            if let Some(Ok((digest, _))) = digests.get_mut(id) {
+                digest.state = *state;
+            }
+        }
+        let origin = self.origin(&configuration, &digests, comparable.is_some());
+        let Comparison { result, mut verdicts } =
+            self.compare(&configuration, index, &digests, keep, origin != Origin::Damage).await?;
+        // A member recognizes its verdict by its plain digest.
+        for (id, verdict) in &mut verdicts {
+            verdict.digest = plain.get(id).map_or(verdict.digest, |it| it.state);
+        }
         let verification = self.describe(index, &digests, &result);
         self.record_warnings(term, &digests, &verification);
         // This precedes the verdicts, which may quarantine this leader. A failure does not hold them back, because one may
         // release it.
-        let stored = self.store_difference(index, &digests, &result, keep.is_some(), is_after_deploy).await;
+        let stored = self.store_difference(index, &digests, &result, keep.is_some(), origin).await;
         let running = digests
             .keys()
             .filter(|id| self.replica.cluster.live_peer(id).is_some() || verdicts.contains_key(id));
@@ -225,7 +256,7 @@ impl Verifier {
         digests: &Digests,
         result: &Verdict,
         has_chosen: bool,
-        is_after_deploy: bool,
+        origin: Origin,
     ) -> Result<(), ApiError> {
         let mut states = BTreeMap::new();
         for (id, digest) in digests {
@@ -238,7 +269,7 @@ impl Verifier {
         let before = self.difference();
         let after =
             if *result == Verdict::Agree { Difference::default() } else { before.after(&states, has_chosen) };
-        after.store(&self.replica.control, index, is_after_deploy).await.map_err(|error| {
+        after.store(&self.replica.control, index, origin).await.map_err(|error| {
             ApiError::OutcomeUnknown(format!(
                 "the result was not stored: {error}; it is safe to repeat the command"
             ))
@@ -440,7 +471,10 @@ impl Verifier {
             let keep = call.params.get("keep").map(|text| verifier.member(text)).transpose()?;
             let timeout = call.params.wait()?.map_or(REQUEST_TIMEOUT, |wait| wait.min(TIMEOUT));
             let _requested = verifier.requested.lock().await;
-            Ok(Reply::json(&call, &verifier.verify(timeout, keep.as_ref()).await?))
+            Ok(Reply::json(
+                &call,
+                &verifier.verify(timeout, keep.as_ref(), call.params.flag("across-builds")).await?,
+            ))
         };
         let digest = async |verifier: Arc<Self>, call: Arc<Call>| {
             let index =
@@ -454,9 +488,9 @@ impl Verifier {
             };
             Ok(Reply::json(&call, &(&verifier.replica.cluster.id, response)))
         };
-        Routes::new(Arc::clone(self))
+        let own = Routes::new(Arc::clone(self))
             .route(Method::POST, PATH, Place::Leader, Permission::OperateOrServer, verify)
-            .route(Method::GET, DIGEST_PATH, Place::Local, Permission::Server, digest)
-            .finish()
+            .route(Method::GET, DIGEST_PATH, Place::Local, Permission::Server, digest);
+        [own.finish(), portable::endpoints(&self.replica)].concat()
     }
 }

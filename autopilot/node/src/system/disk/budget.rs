@@ -266,7 +266,10 @@ impl Budget {
     /// The size of the application's files in the data directory.
     pub(crate) fn database_bytes(&self) -> u64 {
         let mut others = evidence::list(&self.data_dir);
-        others.extend(["log", "snapshots", volume::RESERVE_FILE].map(|name| self.data_dir.join(name)));
+        others.extend(
+            ["log", "snapshots", volume::RESERVE_FILE, volume::RESULTS_FILE]
+                .map(|name| self.data_dir.join(name)),
+        );
         others.extend(self.backups().map(|directory| directory.path().to_owned()));
         let database: Vec<_> = volume::children(&self.data_dir)
             .filter(|path| !others.contains(path) && !evidence::is_set_aside(path))

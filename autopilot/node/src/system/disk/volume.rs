@@ -12,6 +12,7 @@ use super::usage::{Demand, ReserveAction, Usage};
 use crate::system::files;
 
 pub(super) const RESERVE_FILE: &str = "reserve";
+pub(crate) const RESULTS_FILE: &str = "results";
 /// The subdirectories that may be on volumes of their own.
 pub(super) const STORES: [&str; 2] = ["log", "snapshots"];
 

@@ -4,22 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot_node::Node;
-use autopilot_node::testing::TestCluster;
 use autopilot_node::testing::support::wait_until;
 
 use super::builds::{Build, CAREFUL, CORRECTED, OLD, ONLY_OLD};
-use super::results::{read, write};
+use super::results::{make_leader, read, write};
 use super::{InFile, Server};
 use crate::{http, start, wait_for_note};
-
-async fn make_leader<B: Build>(node: &Node<B>) {
-    let transfer = format!("POST /v1/operator/raft/transfer-leader?id={}", node.id());
-    wait_until("the transfer", async || {
-        http(node.addresses().http, &transfer, b"").await;
-        node.is_leader()
-    })
-    .await;
-}
 
 async fn wait_for_verification<B: Build>(node: &Node<B>, code: &str) {
     wait_until(code, async || node.verify().await.is_ok_and(|it| it.result.code == code)).await;
@@ -68,8 +58,8 @@ async fn last_database_of_a_build_is_held_back() {
     cluster.shutdown().await;
 }
 
-/// Returns a cluster in which n2 was the last old server and the leader. It has crashed after a write that the others reject.
-async fn lose_the_last_old_leader() -> TestCluster<InFile<OLD>> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_old_leader_acknowledges_nothing_that_its_death_would_lose() {
     let mut cluster = start(3, InFile::<OLD>::builder).await;
     write(cluster.node(0), 1).await;
     for index in 0..2 {
@@ -77,30 +67,28 @@ async fn lose_the_last_old_leader() -> TestCluster<InFile<OLD>> {
         cluster.ready().await;
     }
     make_leader(cluster.node(2)).await;
-    wait_for_note(cluster.node(2), "upgrade n2").await;
-    write(cluster.node(2), ONLY_OLD).await;
+    assert!(!cluster.node(2).write(ONLY_OLD).await);
     cluster.crash(2).await;
     let survivor = cluster.node_as::<InFile<CAREFUL>>(0);
     write(survivor, 2).await;
     assert_eq!(read(survivor).await, [1, 2]);
-    cluster
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn last_old_leader_stops_no_writes_by_its_death_and_keeps_its_state() {
-    let mut cluster = lose_the_last_old_leader().await;
-    cluster.upgrade(2, InFile::<CAREFUL>::builder).await;
-    let returned = cluster.node_as::<InFile<CAREFUL>>(2);
-    wait_for_verification(returned, "no-majority").await;
-    assert_eq!(read(returned).await, [1, ONLY_OLD, 2]);
+    cluster.restart(2).await;
+    assert_eq!(read(cluster.node(2)).await, [1, 2]);
+    wait_for_verification(cluster.node(2), "agree").await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn last_old_leader_sets_its_state_aside_before_a_snapshot_replaces_it() {
-    let mut cluster = lose_the_last_old_leader().await;
-    for index in 0..2 {
-        let node = cluster.node_as::<InFile<CAREFUL>>(index);
+async fn old_leader_of_release_0_1_6_sets_its_state_aside_before_a_snapshot_replaces_it() {
+    let mut cluster = start(3, InFile::<OLD>::builder).await;
+    write(cluster.node(2), 1).await;
+    read(cluster.node(2)).await;
+    let term = cluster.node(2).raft().current_metrics().term.0.to_string();
+    cluster.crash(2).await;
+    let record = format!("{term}\n{:08x}\n", crc32fast::hash(term.as_bytes()));
+    std::fs::write(cluster.data_dir(2).join("old-leader"), record).unwrap();
+    write(cluster.node(0), 2).await;
+    for node in cluster.running() {
         read(node).await;
         node.raft().snapshot().await.unwrap();
         node.raft().compact_log().await;
@@ -114,7 +102,7 @@ async fn last_old_leader_sets_its_state_aside_before_a_snapshot_replaces_it() {
     let [backup] = &backups[..] else { panic!("{} backups", backups.len()) };
     let address = cluster.node(2).addresses().http;
     wait_until("the restore", async || http(address, "PUT /v1/snapshot", backup).await.0 == 200).await;
-    assert_eq!(read(cluster.node(2)).await, [1, ONLY_OLD]);
+    assert_eq!(read(cluster.node(2)).await, [1]);
     cluster.shutdown().await;
 }
 

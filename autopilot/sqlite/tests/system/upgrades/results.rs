@@ -7,6 +7,15 @@ use super::builds::{Build, CAREFUL, CORRECTED, EXPENSIVE, INVALID, OLD, THRIFTY}
 use super::{InFile, InSqlite, Server, wait_for_status};
 use crate::{http, start};
 
+pub(super) async fn make_leader<B: Build>(node: &Node<B>) {
+    let transfer = format!("POST /v1/operator/raft/transfer-leader?id={}", node.id());
+    wait_until("the transfer", async || {
+        http(node.addresses().http, &transfer, b"").await;
+        node.is_leader()
+    })
+    .await;
+}
+
 pub(super) async fn write<B: Build>(node: &Node<B>, number: u32) {
     wait_until("a write", async || node.write(number).await).await;
 }
@@ -49,21 +58,12 @@ async fn server_with_another_meter_has_the_result_that_the_client_got() {
     cluster.upgrade(thrifty, InFile::<THRIFTY>::builder).await;
     let (old, new) = (cluster.node((thrifty + 1) % 3), cluster.node_as::<InFile<THRIFTY>>(thrifty));
     write(old, 1).await;
-    let mut expected = vec![1];
-    // The second round has a thrifty leader.
+    // The second round has a thrifty leader, which the other two overrule.
     for _ in 0..2 {
-        let response = old.propose(&EXPENSIVE).await.unwrap();
-        expected.extend(response.is_ok().then_some(EXPENSIVE));
-        expected.dedup();
-        assert_eq!([read(old).await, read(new).await], [expected.clone(), expected.clone()]);
-        let transfer = format!("POST /v1/operator/raft/transfer-leader?id={}", new.raft().id());
-        wait_until("a thrifty leader", async || {
-            http(old.addresses().http, &transfer, b"").await;
-            new.raft().current_metrics().role == autopilot_node::raft::Role::Leader
-        })
-        .await;
+        assert!(old.propose(&EXPENSIVE).await.unwrap().is_err());
+        assert_eq!([read(old).await, read(new).await], [[1], [1]]);
+        make_leader(new).await;
     }
-    assert_eq!(expected, [1, EXPENSIVE]);
     cluster.shutdown().await;
 }
 

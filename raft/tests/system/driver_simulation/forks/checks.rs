@@ -13,6 +13,8 @@ pub(super) enum Invariant {
     OneClusterCommits,
     /// No meeting fences a leader that has acknowledged a write since the split, except as a copy or by a choice.
     SideInUseServes,
+    /// A leader that has met a leader of another side with an acknowledged write of its own commits nothing, unless it was kept.
+    SideBesideOneInUseWaits,
     /// A restart does not lift a fence.
     FenceIsDurable,
     /// Only an operator's request takes an applied command from a server.

@@ -18,7 +18,7 @@ use checks::Invariant;
 use world::World;
 
 /// The situations that the default seeds must reach.
-const SITUATIONS: [&str; 12] = [
+const SITUATIONS: [&str; 13] = [
     "rebuilt",
     "rolled back",
     "detached",
@@ -27,6 +27,7 @@ const SITUATIONS: [&str; 12] = [
     "joined",
     "fenced",
     "undecided",
+    "waiting",
     "conflict",
     "kept",
     "rejoined",

@@ -202,7 +202,7 @@ impl World {
 
 pub(super) fn is_stopped(raft: &Raft) -> bool {
     let metrics = raft.current_metrics();
-    metrics.fence.is_some() || metrics.conflict.is_some()
+    metrics.fence.is_some() || metrics.conflict.is_some() || metrics.awaits_choice
 }
 
 /// Recovers a stopped server as the only member, and returns its new cluster.

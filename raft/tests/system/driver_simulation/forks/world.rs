@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft::fence::{Contact, Reason, Side};
 use raft::transport::MemoryNetwork;
-use raft::{ClusterId, Configuration, LogIndex, Raft, Role, Server, Term};
+use raft::{ClusterId, Configuration, LogIndex, Metrics, Raft, Role, Server, Term};
 use rand::RngExt;
 
 use super::checks::{Invariant, Truth};
@@ -152,6 +153,7 @@ impl World {
         host.fenced_in = metrics.fence.as_ref().map(|fence| fence.fenced);
         self.reached.extend(metrics.fence.is_some().then_some(("fenced", 1)));
         self.reached.extend(metrics.undecided.first().map(|_| ("undecided", 1)));
+        self.reached.extend(metrics.awaits_choice.then_some(("waiting", 1)));
         self.reached.extend(metrics.conflict.map(|_| ("conflict", 1)));
     }
 
@@ -194,6 +196,28 @@ impl World {
         Some(())
     }
 
+    /// Returns the hosts beside which one of these `leaders` still leads another side, and has acknowledged a write since the split.
+    async fn beside_a_side_in_use(&self, servers: &[(usize, Raft)], leaders: &[Arc<Metrics>]) -> Vec<usize> {
+        let mut hosts = Vec::new();
+        for (leader, raft) in servers {
+            let (now, Ok(used)) = (raft.current_metrics(), raft.side().await) else { continue };
+            let has_led = now.role == Role::Leader
+                && leaders.iter().any(|it| (it.term, &it.leader) == (now.term, &now.leader));
+            let Some(write) = self.last_write.get(&(*leader, cluster(raft), now.term)).filter(|_| has_led)
+            else {
+                continue;
+            };
+            for (host, other) in servers {
+                let Ok(side) = other.side().await else { continue };
+                // Two sides that were kept at once both serve, until an operator repeats the choice.
+                let is_kept = side.fences.iter().any(|it| it.is_chosen() && Some(it.fenced) == cluster(raft));
+                let is_in_use = side.history.parts_at(&used.history).is_some_and(|at| *write >= at);
+                hosts.extend((side.is_relative(&used) && is_in_use && !is_kept).then_some(*host));
+            }
+        }
+        hosts
+    }
+
     /// Lets all servers meet that this host can reach, and checks that no cluster goes on beside its recovery, unless they
     /// are undecided.
     pub(super) async fn meet_all(&mut self, from: usize) {
@@ -204,7 +228,10 @@ impl World {
         for (host, _) in servers.iter().chain(&servers) {
             self.meet(*host, true).await;
         }
+        let must_wait = self.beside_a_side_in_use(&servers, &leaders).await;
         let committed = self.step().await;
+        let waits = committed.iter().all(|host| !must_wait.contains(host));
+        self.truth.require(Invariant::SideBesideOneInUseWaits, waits, format_args!("\n{}", self.describe()));
         let clusters: BTreeSet<_> = (servers.iter().filter(|(host, _)| committed.contains(host)))
             .map(|(_, raft)| raft.current_metrics())
             .filter(|now| leaders.iter().any(|it| (it.term, &it.leader) == (now.term, &now.leader)))

@@ -11,12 +11,15 @@ use autopilot_operator::http::{ApiError, Call, Reply};
 use axum::http::StatusCode;
 use raft::Metrics;
 
+use super::last_of_build;
 use crate::cluster::client::ClusterClient;
 use crate::cluster::membership::Membership;
 use crate::network::gossip::{Liveness, MemberView};
 
 /// How often the leader checks whether the leaving server has been replaced.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A member that is copying the state has no digest meanwhile.
+const COMPARISON_PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait for fresh responses from the other servers. One that has just failed does not respond in time.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of other servers for which a refusal says why they cannot take over.
@@ -41,8 +44,22 @@ pub(super) async fn remove_when_safe(
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
     wait_for_new_servers(membership, &autopilot, &id, deadline).await;
     loop {
+        let mut comparison = membership.departure.comparison.lock().await;
+        if let Err(why) = last_of_build::compare(&membership.replica, &id, &mut comparison, deadline).await {
+            drop(comparison);
+            if Instant::now() < deadline {
+                tokio::time::sleep(COMPARISON_PAUSE).await;
+                continue;
+            }
+            let _ = autopilot.cancel_leave(id.clone()).await;
+            return Err(ApiError::Unavailable(format!(
+                "it is the last server of its build, so its state is first compared with the others', and {why}; repeat this"
+            )));
+        }
         wait_for_quorum_contact(&membership.cluster, &id).await;
-        let (reason, soon) = match autopilot.leave(id.clone()).await {
+        let response = autopilot.leave(id.clone()).await;
+        drop(comparison);
+        let (reason, soon) = match response {
             Ok(LeaveResponse::Left) => {
                 // Keep the server from being added again before it restarts. If this fails, autopilot's own record of
                 // the removal keeps it out until that record expires.

@@ -1,6 +1,7 @@
 //! The HTTP endpoints for members and the Raft configuration.
 
 pub(crate) mod agent;
+mod last_of_build;
 mod leave;
 mod raft;
 
@@ -10,7 +11,7 @@ use autopilot_operator::Operator;
 use autopilot_operator::http::{Endpoint, Permission, Place, Routes};
 use axum::http::Method;
 
-use super::{Membership, bootstrap_rpc, readiness};
+use super::{Membership, bootstrap_rpc, readiness, stopping};
 
 pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec<Endpoint> {
     use Permission::{Operate, OperateOrServer, Server, View};
@@ -24,6 +25,7 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::GET, "/v1/agent/members", Local, View, agent::members)
         .route(Method::PUT, "/v1/agent/join/{address}", Local, Operate, agent::join)
         .route(Method::PUT, "/v1/agent/leave", Local, Operate, agent::leave_cluster)
+        .route(Method::PUT, stopping::PATH, Local, Server, stopping::handle)
         .route(Method::PUT, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle)
         .route(Method::DELETE, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle);
     // These handlers also need the `Operator`, to look up a server by name.
