@@ -121,7 +121,7 @@ fn sides_in_use_wait_across_restarts_and_keep_their_locks() {
         way_out(agent, WAITING);
         for (method, path) in [("PUT", "/v1/kv/lock?cas=0"), ("GET", "/v1/kv/lock")] {
             let response = agent.request(method, path, b"").expect("a response");
-            assert!(response.status == 503 && response.body.contains("operator raft keep"), "{response:?}");
+            assert!(response.not_applied && response.body.contains("operator raft keep"), "{response:?}");
         }
     }
     cluster.agents.iter_mut().for_each(Agent::kill);
