@@ -332,7 +332,9 @@ impl Repair {
         }
         let rebuild = &mut self.rebuild;
         let interval = self.interval;
-        rebuild.pause = (rebuild.pause * 2).clamp(interval / 1200, interval / 10);
+        // Writes may wait for a blocked server.
+        let pause_max = interval / if self.view.blocked.is_some() { 600 } else { 10 };
+        rebuild.pause = (rebuild.pause * 2).clamp(interval / 1200, pause_max);
         rebuild.retry_at = self.view.now + rebuild.pause;
         let is_new = rebuild.obstacle.replace(obstacle.clone()).as_ref() != Some(&obstacle);
         is_new.then_some(Effect::Report(Change::Stalled(obstacle)))

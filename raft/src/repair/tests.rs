@@ -223,6 +223,19 @@ fn blocked_server_keeps_copying_for_a_tenth_of_the_time() {
     assert_eq!((0..45).filter(copies).collect::<Vec<_>>(), [0, 10, 20, 30, 40]);
 }
 
+#[test]
+fn blocked_server_retries_every_second() {
+    let mut repair = Repair::new(Duration::from_secs(600), Record::default(), EntryId::default());
+    for second in 0..100 {
+        let now = Time::from_millis(second * 1000);
+        assert!(starts_rebuild(
+            &mut repair,
+            View { now, blocked: Some(vec!["b".into()]), ..View::default() }
+        ));
+        repair.rebuilt(Err(failure("it is down")), &mut Vec::new());
+    }
+}
+
 /// Decides on the server `a` of three voters, for an entry of term 2. `c` leads in `term`, and no other leader is known.
 fn decide(doubt: &Doubt, term: u64, others: &[Option<Statement>; 2], is_loss_accepted: bool) -> Decision {
     let ids = ["a", "b", "c"];

@@ -133,8 +133,8 @@ async fn decide_all(replica: &Replica, leaders: &Leaders, silence: &Silence) {
     }
 }
 
-/// Before a stop beside release 0.1.6, lets a member take the results that only this server can tell, because it is the last of
-/// its build. Without such a member, a quorum has every acknowledged result.
+/// Before the last server of a build stops, lets a member take what only this server has: a blocked member its state, and one of
+/// release 0.1.6 its results.
 pub(crate) async fn hand_over_results(Replica { application, cluster, halted, raft, .. }: &Replica) {
     if !application.is_typed() {
         return;
@@ -149,10 +149,12 @@ pub(crate) async fn hand_over_results(Replica { application, cluster, halted, ra
             let mut is_any_behind = false;
             while let Some(report) = reports.next().await {
                 let Some(Report { member, applied_index, records_results, .. }) = report else { continue };
-                if member.build == Some(application.build_id) || applied_index.is_none_or(|at| at >= last.0) {
+                let is_blocked = member.not_ready.as_deref() == Status::Blocked.cause();
+                let has_all = applied_index.is_none_or(|at| at >= last.0) && !is_blocked;
+                if member.build == Some(application.build_id) || has_all {
                     return;
                 }
-                is_any_behind |= !records_results;
+                is_any_behind |= !records_results || is_blocked;
             }
             if !is_any_behind {
                 return;

@@ -110,7 +110,7 @@ impl Progress {
     pub(super) fn block(&self, index: LogIndex, reason: &str) -> io::Error {
         let text = format!(
             "cannot apply log index {index}: {reason}; nothing is lost: it copies the state of a server that can, and if \
-             none can, start the previous version"
+             none can, restart it, and if that does not help, start the previous version"
         );
         tracing::error!("this server {text}");
         *self.blocked.lock() = Some(text.clone());

@@ -32,8 +32,8 @@ use crate::fence::{Fence, Side};
 
 /// Why a server that a choice has fenced is not recovered.
 pub const CHOSEN_AGAINST: &str = "an operator has chosen another side over this server's, and that side would fence the recovered \
-    cluster when it returns; if it is lost for good, stop this server, run `autopilot operator raft detach` on its data, and start \
-    it, which makes it a separate cluster";
+    cluster when it returns; if it is lost for good, stop all servers of this side, run `autopilot operator raft detach` on \
+    this one's data, and start only it; that makes it a separate cluster, which the others can join with new data directories";
 
 #[derive(Debug)]
 pub struct Plan {

@@ -250,7 +250,7 @@ impl Recoverer {
         if !may_rejoin {
             return Err(refused(match serving.first() {
                 Some(_) => {
-                    "this side can serve too; to give it up, run `operator raft keep` against the other side first"
+                    "this side has a quorum too; to give it up, run `operator raft keep` against the other side first"
                 }
                 None => {
                     "this server is not fenced and meets no other side that serves; run this against a server of the side to give up"
