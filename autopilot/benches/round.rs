@@ -39,7 +39,7 @@ fn cluster(servers: usize, voters: usize) -> Inputs {
     members.sort_by_key(|member| member.id.as_str().bytes().rev().collect::<Vec<_>>());
     inputs.view.configuration = autopilot::membership::Configuration::new(members);
     inputs.mode = Mode::Reconcile;
-    inputs.hand = autopilot::Overrides::default();
+    inputs.overrides = autopilot::Overrides::default();
     inputs
 }
 
@@ -51,24 +51,24 @@ fn main() {
         let steady = time_with_reused_buffers(&warm, &NoopPromoter);
         let all_voters = warmed_up(&cluster(servers, servers), &StablePromoter);
         let voters = time_with_reused_buffers(&all_voters, &StablePromoter);
-        let cold = Inputs { memory: History::default(), ..five_voters };
-        let first = time(|| Round::run(&cold, &NoopPromoter));
+        let cold = Inputs { history: History::default(), ..five_voters };
+        let first = time(|| Round::decide(&cold, &NoopPromoter));
         let hash = time(|| warm.hash_of_all());
         println!("{servers:>8}{steady:>12.1?}{voters:>12.1?}{first:>12.1?}{hash:>12.1?}");
     }
 }
 
 fn warmed_up(inputs: &Inputs, promoter: &dyn Promoter) -> Inputs {
-    Inputs { memory: Round::run(inputs, promoter).memory, ..inputs.clone() }
+    Inputs { history: Round::decide(inputs, promoter).history, ..inputs.clone() }
 }
 
 fn time_with_reused_buffers(inputs: &Inputs, promoter: &dyn Promoter) -> Duration {
     let mut buffers = RoundBuffers::default();
     time(|| {
-        let round = Round::run_with(inputs, promoter, &mut buffers);
+        let round = Round::decide_in(&mut buffers, inputs, promoter);
         assert_eq!(round.plan.step, None);
         buffers.state = round.state;
-        buffers.memory = round.memory;
+        buffers.history = round.history;
     })
 }
 

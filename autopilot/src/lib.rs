@@ -168,8 +168,8 @@
     not(feature = "raft"),
     allow(rustdoc::broken_intra_doc_links, reason = "the overview links to the items of every feature")
 )]
+#![cfg_attr(not(feature = "tokio"), allow(unused_imports, reason = "some short paths serve only the driver"))]
 
-mod compat;
 mod model;
 mod notes;
 pub mod promoter;
@@ -179,26 +179,25 @@ mod ports;
 #[cfg(feature = "tokio")]
 pub mod telemetry;
 
-#[cfg(feature = "raft")]
-mod adapters;
 #[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "raft")]
 mod managed;
 #[cfg(feature = "raft")]
 mod raft_application;
+#[cfg(feature = "raft")]
+mod raft_cluster;
 pub mod testing;
 
-pub use compat::deprecated::root::*;
+#[doc(hidden)]
+pub mod internals;
+
 #[cfg(feature = "tokio")]
 pub use driver::{
     Autopilot, Builder, Leadership, LeadershipSource, Status, Supervisor, WatchedLeadership, supervise,
 };
 #[cfg(feature = "raft")]
 pub use managed::{ClusterHealth, ManagedBuilder, ManagedRaft};
-// Shared with `promoter-plugins`; not part of the API.
-#[doc(hidden)]
-pub use model::duration_text;
 pub use model::{
     Capabilities, ClusterError, ClusterView, Config, Event, EventKind, Finding, HealthReason, KnownServer,
     NodeStatus, Overrides, PruneReport, Reason, RequestError, ServerHealth, ServerState, Severity, State,
@@ -210,9 +209,6 @@ pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, S
 #[cfg(feature = "raft")]
 pub use raft_application::{Leader, RaftApplication};
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
-// Shared with the node and the adapters; not part of the API.
-#[doc(hidden)]
-pub use raft_types::{input, redact};
 
 /// The machines that a cluster needs, for an autoscaler.
 ///
@@ -259,8 +255,9 @@ pub mod error {
 /// The parts of a [`State`], and the measurements behind it.
 pub mod health {
     pub use crate::model::{
-        ApplyLag, BlockedBy, DomainState, DomainTolerance, Enforcement, Latency, Links, MemberReport,
-        Metadata, NodeType, RaftState, ServerStats, SuspensionCause, Witnesses, server_order,
+        ApplyLag, BlockedBy, DomainState, DomainTolerance, Enforcement, Latency, LatencyStats, Links,
+        MemberReport, Metadata, NodeType, RaftState, Remedy, ServerStats, SuspensionCause, Witnesses,
+        server_order,
     };
 }
 
@@ -288,6 +285,7 @@ pub mod overrides {
 
 /// Decisions, their explanations, and dry runs.
 pub mod plan {
-    pub use crate::core::{DryRunPlan, Explanation, Fact, Preview, ProposedStep, Topic};
+    pub use crate::core::control::dry_run::{DryRunPlan, Preview, ProposedStep};
+    pub use crate::core::explain::server::{Explanation, Fact, Topic};
     pub use crate::model::{Action, AppliedStep, ApplyReport, Decision, Plan, PlannedStep, Verdict};
 }

@@ -81,13 +81,13 @@ fn allocations(servers: usize, layout: Layout, promoter: &dyn Promoter) -> u64 {
     for _ in 0..4 {
         let mut round = None;
         let measured = allocation_counter::measure(|| {
-            round = Some(Round::run_with(&inputs, promoter, &mut buffers));
+            round = Some(Round::decide_in(&mut buffers, &inputs, promoter));
         });
         let round = round.expect("the round ran");
         assert_eq!(round.state.servers.len(), servers);
         inputs.now = inputs.now + std::time::Duration::from_secs(2);
         buffers.state = round.state;
-        buffers.memory = std::mem::replace(&mut inputs.memory, round.memory);
+        buffers.history = std::mem::replace(&mut inputs.history, round.history);
         last_count = Some(measured.count_total);
     }
     last_count.expect("at least one round ran")
@@ -144,7 +144,7 @@ fn server_descriptions_share_one_allocation() {
 fn first_round_allocates_per_server() {
     let inputs = cluster(1_000, DEFAULT_LAYOUT);
     let measured = allocation_counter::measure(|| {
-        drop(Round::run(&inputs, &NoopPromoter { nonvoters_are_read_replicas: false }));
+        drop(Round::decide(&inputs, &NoopPromoter { nonvoters_are_read_replicas: false }));
     });
     assert!(measured.count_total > 100, "{}", measured.count_total);
 }
@@ -157,11 +157,11 @@ fn dead_server_cleanup_allocations_grow_linearly() {
         inputs.mode = Mode::Prune;
         for (id, server) in inputs.known.servers.iter_mut().skip(5) {
             server.node_status = NodeStatus::Failed;
-            inputs.memory.servers.get_mut(id).unwrap().healthy = false;
+            inputs.history.servers.get_mut(id).unwrap().healthy = false;
         }
         let mut step = None;
         let measured = allocation_counter::measure(|| {
-            step = Round::run(&inputs, &NoopPromoter { nonvoters_are_read_replicas: true }).plan.step;
+            step = Round::decide(&inputs, &NoopPromoter { nonvoters_are_read_replicas: true }).plan.step;
         });
         assert!(matches!(step.unwrap().step, Step::Remove { .. }));
         measured.count_total

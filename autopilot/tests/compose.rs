@@ -226,12 +226,11 @@ fn memory_survives_an_outdated_ledger() {
     let round = cluster.round(&COUNTING);
     let inputs = &cluster.inputs;
     let ledger =
-        Ledger::export(&round.state, round.history(), inputs.overrides(), &Config::default(), inputs.now);
-    let mut next = three_voters().with(|inputs| inputs.memory = History::default());
+        Ledger::new(&round.state, round.history.clone(), &inputs.overrides, &Config::default(), inputs.now);
+    let mut next = three_voters().with(|inputs| inputs.history = History::default());
     // The next leader rejects the outdated health history, but not the promoter's memory.
-    let imported = ledger.import(&next.inputs, Ledger::AGE_MAX * 2).unwrap();
-    assert!(imported.refused.is_some());
-    next.inputs.memory = imported.memory;
+    let imported = ledger.take_over(&next.inputs, Ledger::AGE_MAX * 2, Ledger::AGE_MAX * 2).unwrap();
+    assert!(imported.apply_to(&mut next.inputs).is_some());
     let memory = next.state(&COUNTING).promoter_memory();
     assert_eq!((memory.get("rounds"), memory.age("start")), (Some(2), Some(Ledger::AGE_MAX * 2)));
 }

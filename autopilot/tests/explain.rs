@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use autopilot::core::{Inputs, Mode, Record, Round, explain, replay};
+use autopilot::core::{Inputs, Mode, Record, Round, replay};
 use autopilot::error::ApplyError;
+use autopilot::internals::explain;
 use autopilot::plan::{DryRunPlan, Explanation, Topic};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation};
 use autopilot::{Builder, Config, NodeStatus, StablePromoter, Step, Term};
@@ -146,7 +147,7 @@ async fn replay_does_not_treat_slow_change_as_pause() {
     let autopilot = builder.update_interval(second).start(TERM).await;
     tokio::time::sleep(second * 30).await;
     assert_eq!(cluster.ids().len(), 3, "both servers should be removed");
-    let records = autopilot.records().await.unwrap();
+    let records = autopilot.recorded_rounds().await.unwrap();
     let replayed = replay(records, Config::clone, &StablePromoter);
     let differing: Vec<_> = replayed.iter().filter(|round| round.differs()).collect();
     assert!(differing.is_empty(), "{differing:#?}");
@@ -164,12 +165,12 @@ fn stricter_replay_does_not_treat_slow_change_as_pause() {
         situation.inputs.mode = mode;
         let stats = situation.inputs.view.stats.get_mut(&id("n2")).unwrap();
         stats.last_contact = Some(Duration::from_millis(contact));
-        let round = Round::run(&situation.inputs, &StablePromoter);
+        let round = Round::decide(&situation.inputs, &StablePromoter);
         records.push(Record { inputs: situation.inputs.clone(), step: round.plan.step });
         situation.inputs.now = situation.inputs.now + Duration::from_secs(9);
-        situation.inputs.memory = round.memory;
+        situation.inputs.history = round.history;
         // Autopilot was busy with a change until a second ago.
-        situation.inputs.memory.last_state_at = Some(situation.inputs.now - Duration::from_secs(1));
+        situation.inputs.history.last_state_at = Some(situation.inputs.now - Duration::from_secs(1));
     }
     assert!(matches!(records[1].step.as_ref().unwrap().step, Step::Remove { .. }));
     let stricter =
@@ -190,14 +191,14 @@ fn replay_follows_ledger_loaded_mid_run() {
         situation.inputs.now = Situation::new("n1").inputs.now + Duration::from_secs(second);
         if second == 4 {
             // n2 flapped under the previous leader.
-            let history = situation.inputs.memory.servers.get_mut(&id("n2")).unwrap();
+            let history = situation.inputs.history.servers.get_mut(&id("n2")).unwrap();
             history.flaps = 4_000;
             history.flaps_at = situation.inputs.now;
             history.flapping = true;
         }
-        let round = Round::run(&situation.inputs, &StablePromoter);
+        let round = Round::decide(&situation.inputs, &StablePromoter);
         records.push(Record { inputs: situation.inputs.clone(), step: round.plan.step });
-        situation.inputs.memory = round.memory;
+        situation.inputs.history = round.history;
     }
     assert_eq!(records[2].step, None, "flapping");
     let replayed = replay(&records, Config::clone, &StablePromoter);
@@ -210,8 +211,8 @@ async fn replay_with_other_config_reports_differences() {
     let autopilot = builder.start(TERM).await;
     sleep_secs(30).await;
     assert_eq!(cluster.ids().len(), 3);
-    let records = autopilot.records().await.unwrap();
-    let records: Vec<Record> = records.iter().map(|record| (**record).clone()).collect();
+    let records = autopilot.recorded_rounds().await.unwrap();
+    let records: Vec<Record> = records.iter().map(|round| Record::clone(&round.record)).collect();
     let lines: Vec<String> = records.iter().map(|record| serde_json::to_string(record).unwrap()).collect();
     let parsed: Vec<Record> = lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(parsed, records, "records should round-trip through JSON");
@@ -237,10 +238,10 @@ fn replay_keeps_its_own_health_history() {
         situation.inputs.now = start + Duration::from_secs(second);
         let stats = situation.inputs.view.stats.get_mut(&id("n2")).unwrap();
         stats.last_contact = Some(Duration::from_millis(contact));
-        let round = Round::run(&situation.inputs, &StablePromoter);
+        let round = Round::decide(&situation.inputs, &StablePromoter);
         let inputs: Inputs = situation.inputs.clone();
         records.push(Record { inputs, step: round.plan.step });
-        situation.inputs.memory = round.memory;
+        situation.inputs.history = round.history;
     }
     assert!(matches!(records[3].step.as_ref().unwrap().step, Step::Promote { .. }), "healthy for 10 s");
     let config = Config { last_contact_threshold: Duration::from_millis(100), ..Config::reference() };

@@ -102,8 +102,9 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
     assert_eq!(second.overrides().await.unwrap().cordoned, overrides.cordoned);
     sleep_secs(60).await;
     assert_eq!(cluster.performed(), [], "the latest configuration requires an hour of stabilization");
-    let records = second.records().await.unwrap();
-    let mut decided = records.iter().filter(|record| record.inputs.orders_unread.is_none());
+    let records = second.recorded_rounds().await.unwrap();
+    let mut decided =
+        records.iter().map(|it| &it.record).filter(|record| record.inputs.overrides_load_error.is_none());
     assert!(decided.all(|record| record.inputs.config.as_ref() == Some(&newest)));
     second.stop().await;
 }

@@ -99,10 +99,9 @@ async fn view_lagging_election_keeps_standby_stable() {
 /// In each case the voter is still replaced, by a regular reconciliation.
 #[tokio::test(start_paused = true)]
 async fn ineligible_cases_wait_for_regular_reconciliation() {
-    for case in ["approved stop", "explicit interval", "disabled", "reference", "no swaps"] {
+    for case in ["approved stop", "disabled", "reference", "no swaps"] {
         let (cluster, application, mut builder) = cluster();
         match case {
-            "explicit interval" => builder = builder.reconcile_interval(seconds(10.0)),
             "disabled" => builder = builder.fast_repair(false),
             "reference" => application.set_config(Some(Config::reference())),
             "no swaps" => {

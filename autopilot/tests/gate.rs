@@ -116,8 +116,8 @@ async fn latencies_reach_the_state_and_replay() {
         autopilot.state().servers.values().filter(|it| is_measured(it)).count() == 3
     })
     .await;
-    let record = autopilot.records().await.unwrap().pop().unwrap();
+    let record = autopilot.recorded_rounds().await.unwrap().pop().unwrap().record;
     let recorded = serde_json::from_str(&serde_json::to_string(&record.inputs).unwrap()).unwrap();
-    let state = autopilot::core::Round::run(&recorded, &autopilot::StablePromoter).state;
+    let state = autopilot::core::Round::decide(&recorded, &autopilot::StablePromoter).state;
     assert!(state.servers.values().all(|it| is_measured(it) && it.meta.is_empty()), "{state:?}");
 }

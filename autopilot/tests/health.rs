@@ -68,7 +68,7 @@ fn flapping_server_waits_before_promotion() {
     assert!(until > situation.inputs.now + Duration::from_secs(100), "{until}");
     let soon = situation.clone().with(|inputs| {
         inputs.now = inputs.now + Duration::from_secs(30);
-        inputs.memory.last_state_at = Some(inputs.now);
+        inputs.history.last_state_at = Some(inputs.now);
         inputs.mode = autopilot::core::Mode::Reconcile;
     });
     let round = soon.round(&StablePromoter);
@@ -77,7 +77,7 @@ fn flapping_server_waits_before_promotion() {
     assert_eq!((blocked.code(), blocked.earliest), ("flapping", Some(until)));
     let later = soon.with(|inputs| {
         inputs.now = until;
-        inputs.memory.last_state_at = Some(until);
+        inputs.history.last_state_at = Some(until);
     });
     assert!(matches!(later.round(&StablePromoter).plan.step.unwrap().step, Step::Promote { .. }));
 }
@@ -93,7 +93,7 @@ fn leadership_loss_does_not_count_as_flapping() {
         situation.inputs.view.is_leader = true;
         observe(&mut situation, "n2", 0, INTERVAL);
     }
-    assert_eq!(situation.inputs.memory.servers[&id("n2")].flaps, 0);
+    assert_eq!(situation.inputs.history.servers[&id("n2")].flaps, 0);
 }
 
 /// A dead voter and a dead non-voter that are due for removal, and a standby that is due for promotion.
@@ -124,25 +124,25 @@ fn assert_removals_suspended(situation: &Situation) -> Round {
 // After its own pause, a leader must not take the other servers for dead (etcd#6005 and others).
 #[test]
 fn process_pause_or_clock_jump_suspends_removals() {
-    let before = pending_cleanup().with(|inputs| inputs.memory.last_state_at = Some(inputs.now - INTERVAL));
+    let before = pending_cleanup().with(|inputs| inputs.history.last_state_at = Some(inputs.now - INTERVAL));
     assert!(decision(&before.round(&StablePromoter), "n5", Action::Remove).reason.code() != "suspended");
     let paused = pending_cleanup().with(|inputs| {
-        inputs.memory.last_state_at = Some(inputs.now - Duration::from_secs(7));
+        inputs.history.last_state_at = Some(inputs.now - Duration::from_secs(7));
     });
     let round = assert_removals_suspended(&paused);
     let next = paused.clone().with(|inputs| {
-        inputs.memory = round.memory.clone();
+        inputs.history = round.history.clone();
         inputs.now = inputs.now + INTERVAL;
     });
     assert_eq!(decision(&next.round(&StablePromoter), "n5", Action::Remove).reason.code(), "suspended");
     let over = paused.with(|inputs| {
-        inputs.memory = round.memory.clone();
+        inputs.history = round.history.clone();
         inputs.now = inputs.now + Duration::from_secs(10);
-        inputs.memory.last_state_at = Some(inputs.now - INTERVAL);
+        inputs.history.last_state_at = Some(inputs.now - INTERVAL);
     });
     assert_ne!(decision(&over.round(&StablePromoter), "n5", Action::Remove).reason.code(), "suspended");
     let backwards = pending_cleanup()
-        .with(|inputs| inputs.memory.last_state_at = Some(inputs.now + Duration::from_secs(1)));
+        .with(|inputs| inputs.history.last_state_at = Some(inputs.now + Duration::from_secs(1)));
     assert_removals_suspended(&backwards);
 }
 
@@ -160,7 +160,7 @@ fn partitioned_leader_suspends_removals() {
     let partitioned = situation.round(&StablePromoter);
     assert_eq!(decision(&partitioned, "n6", Action::Remove).reason.code(), "suspended");
     silence(&mut situation.inputs, 10);
-    situation.inputs.memory = partitioned.memory;
+    situation.inputs.history = partitioned.history;
     situation.inputs.now = situation.inputs.now + INTERVAL;
     let healed = situation.round(&StablePromoter);
     assert!(healed.state.failure_tolerance > 0, "the quorum should be restored");
@@ -172,11 +172,11 @@ fn partitioned_leader_suspends_removals() {
         many = many.nonvoter(&server);
         let inputs = &mut many.inputs;
         inputs.view.stats.get_mut(&id(&server)).unwrap().last_contact = Some(Duration::from_secs(9));
-        inputs.memory.servers.get_mut(&id(&server)).unwrap().samples = 1;
+        inputs.history.servers.get_mut(&id(&server)).unwrap().samples = 1;
     }
     let round = many.round(&StablePromoter);
-    assert!(round.memory.suspended.is_some());
-    assert_eq!(three_with_standby().round(&StablePromoter).memory.suspended, None);
+    assert!(round.history.suspended.is_some());
+    assert_eq!(three_with_standby().round(&StablePromoter).history.suspended, None);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use autopilot::testing::Situation;
 use autopilot::{Changes, Config, LogIndex, NodeStatus, Promoter, StablePromoter};
 
 use crate::support::promoters::{KeepThreeVoters, proposing};
+use crate::support::rounds::with_latency;
 use crate::support::rounds::{demote, findings, step, step_of, swap, swap_failed, three_voters, transfer};
 
 const fn ms(count: u64) -> Duration {
@@ -22,15 +23,11 @@ fn refusals(situation: &Situation, promoter: &dyn Promoter) -> Vec<&'static str>
     situation.round(promoter).plan.decisions.iter().map(|decision| decision.reason.code()).collect()
 }
 
-fn with_latency(situation: Situation, id: &str, key: &str, value: &str) -> Situation {
-    situation.meta(id, &format!("autopilot.latency.{key}"), value)
-}
-
 /// n3 responds steadily with this round-trip time in milliseconds, and has failed its earlier health checks.
 fn distant(round_trip: u64) -> Situation {
     with_latency(three_atomic(), "n3", "round-trip", &format!("{round_trip}ms")).with(|inputs| {
         inputs.view.stats.get_mut(&"n3".into()).unwrap().last_contact = Some(ms(round_trip + 50));
-        inputs.memory.servers.get_mut(&"n3".into()).unwrap().healthy = false;
+        inputs.history.servers.get_mut(&"n3".into()).unwrap().healthy = false;
     })
 }
 
@@ -42,7 +39,7 @@ fn hung(situation: Situation, id: &str) -> Situation {
 /// Marks a server as flapping, with four recent failures (`flaps` counts in thousandths).
 fn flapping(situation: Situation, id: &str) -> Situation {
     situation.with(|inputs| {
-        let history = inputs.memory.servers.get_mut(&id.into()).unwrap();
+        let history = inputs.history.servers.get_mut(&id.into()).unwrap();
         history.flaps = 4_000;
         history.flaps_at = inputs.now;
         history.flapping = true;

@@ -370,8 +370,11 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
         let proposal = dry_run(&autopilot).await;
         assert!(matches!(proposal, Err(RequestError::Promoter { .. })), "{proposal:?}");
         // Replaying a round that could not call the promoter gives the same result, although this promoter responds.
-        let replayed =
-            autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
+        let replayed = autopilot::core::replay(
+            autopilot.recorded_rounds().await.unwrap(),
+            Config::clone,
+            &StablePromoter,
+        );
         assert!(!replayed.is_empty() && !replayed.iter().any(ReplayedRound::differs), "{replayed:?}");
         guard.0.set_closed(false);
         wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
@@ -432,7 +435,7 @@ impl ApplicationIntegration for InvalidApplication {
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         let (state, history, overrides) = (State::default(), History::default(), Overrides::default());
-        let ledger = Ledger::export(&state, &history, &overrides, &Config::default(), Time::NEVER);
+        let ledger = Ledger::new(&state, history.clone(), &overrides, &Config::default(), Time::NEVER);
         Ok(Some(StoredLedger { ledger: ledger.encode(), age: Duration::MAX, age_min: Duration::MAX }))
     }
 

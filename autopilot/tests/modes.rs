@@ -20,7 +20,7 @@ async fn implied_modes_are_shown_and_can_be_overridden() {
     let defaults = (HealthRules::Full, VoterFloor::StableSize, true, true);
     for (builder, expected) in [
         (fakes(3, 0).2, defaults),
-        (implied, (HealthRules::Hashicorp, VoterFloor::MinQuorum, false, false)),
+        (implied, (HealthRules::Hashicorp, VoterFloor::MinQuorum, false, true)),
         (chosen, defaults),
     ] {
         let it = builder.start(TERM).await.modes().unwrap();
@@ -37,8 +37,11 @@ async fn chosen_floor_holds_beside_a_low_min_quorum_and_in_a_replay() {
         kill(&cluster, &application, "n3");
         sleep_secs(90).await;
         assert_eq!(cluster.voters().len(), voters);
-        let rounds =
-            autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
+        let rounds = autopilot::core::replay(
+            autopilot.recorded_rounds().await.unwrap(),
+            Config::clone,
+            &StablePromoter,
+        );
         assert!(rounds.iter().all(|round| round.then == round.replayed));
     }
 }

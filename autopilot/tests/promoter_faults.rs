@@ -60,7 +60,7 @@ fn fault_fails_the_fixtures_and_is_a_finding() {
 #[test]
 fn timeout_is_a_finding() {
     let silent = UnresponsivePromoter { name: "slow".into(), fault: "timed out".into() };
-    let cluster = stable(3, 0).with(|inputs| inputs.silent_promoter = Some(silent));
+    let cluster = stable(3, 0).with(|inputs| inputs.unresponsive_promoter = Some(silent));
     assert_eq!(findings(&cluster, &StablePromoter)[0].code, "promoter-fault");
 }
 

@@ -31,7 +31,7 @@ fn perform(inputs: &mut Inputs, planned: &PlannedStep) {
         index: None,
         incarnation: None,
     };
-    inputs.memory.performed(&planned.step, &performed);
+    inputs.history.performed(&planned.step, &performed);
 }
 
 /// Runs a round every two seconds for `time`, and returns the steps taken.
@@ -40,8 +40,8 @@ fn run_for(situation: &mut Situation, time: Duration, promoter: &dyn Promoter) -
     let inputs = &mut situation.inputs;
     let end = inputs.now + time;
     while inputs.now < end {
-        let round = Round::run(inputs, promoter);
-        inputs.memory = round.memory;
+        let round = Round::decide(inputs, promoter);
+        inputs.history = round.history;
         if let Some(planned) = round.plan.step {
             perform(inputs, &planned);
             steps.push(planned.step);
@@ -108,15 +108,15 @@ fn min_quorum_overrides_observed_stable_size() {
 fn graceful_leave_and_requested_cleanup_bypass_floor() {
     let mut left = healthy(5, 0);
     run_for(&mut left, Duration::from_secs(4), &StablePromoter);
-    assert_eq!(left.inputs.memory.stable_size, Some(5));
+    assert_eq!(left.inputs.history.stable_size, Some(5));
     kill(&mut left, "n5");
     left = left.status("n5", NodeStatus::Left);
     let steps = run_for(&mut left, Duration::from_secs(4), &StablePromoter);
     assert_eq!(steps, [Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }]);
-    assert_eq!(left.inputs.memory.stable_size, Some(4));
+    assert_eq!(left.inputs.history.stable_size, Some(4));
     // A requested cleanup ignores the floor.
     let requested = healthy(5, 0).failed("n5").with(|inputs| {
-        inputs.memory.stable_size = Some(5);
+        inputs.history.stable_size = Some(5);
         inputs.mode = autopilot::core::Mode::Prune;
     });
     assert!(matches!(step(&requested), Some(Step::Remove { .. })));
@@ -146,7 +146,7 @@ fn removals_respect_cool_down_and_budget() {
         situation = situation.failed(dead);
     }
     let first = run(&situation);
-    situation.inputs.memory = first.memory;
+    situation.inputs.history = first.history;
     perform(&mut situation.inputs, &first.plan.step.unwrap());
     assert_eq!(removal_verdict(&situation, "n6"), (Verdict::Deferred, "removal-cool-down"));
     let steps = run_for(&mut situation, Duration::from_secs(100), &StablePromoter);
@@ -156,7 +156,7 @@ fn removals_respect_cool_down_and_budget() {
     assert!(matches!(step(&requested), Some(Step::Remove { .. })), "requests are not rate limited");
     let steps = run_for(&mut situation, Duration::from_secs(600), &StablePromoter);
     assert_eq!(steps.len(), 1, "the window has passed");
-    let tombstones: Vec<_> = situation.inputs.memory.tombstones.keys().map(ServerId::as_str).collect();
+    let tombstones: Vec<_> = situation.inputs.history.tombstones.keys().map(ServerId::as_str).collect();
     assert_eq!(tombstones, ["n5", "n6", "n7"]);
 }
 
@@ -194,7 +194,7 @@ fn grace_period_depends_on_role() {
 fn server_installing_snapshot_is_not_removed() {
     let new = Situation::new("n1").voter("n2").voter("n3").member("n4", Suffrage::Nonvoter).stale("n4");
     let mut situation = new.with(|inputs| {
-        inputs.memory.servers.remove(&id("n4"));
+        inputs.history.servers.remove(&id("n4"));
         // It responds occasionally. A server that never responds is dead, even if a snapshot is being sent.
         let last_contact = Some(Duration::from_secs(15));
         let stats =
@@ -218,7 +218,7 @@ fn server_installing_snapshot_is_not_removed() {
 fn replication_progress_protects_only_joining_servers() {
     let mut situation = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4").stale("n4");
     assert!(step(&situation).is_some(), "it was healthy once, so it does not count as joining");
-    situation.inputs.memory.servers.remove(&id("n4"));
+    situation.inputs.history.servers.remove(&id("n4"));
     for index in [10, 20, 30, 40, 50, 60] {
         let last = autopilot::LogIndex(index);
         edit_stats(&mut situation.inputs.view, "n4", |stats| stats.last_index = last);
@@ -226,7 +226,7 @@ fn replication_progress_protects_only_joining_servers() {
     }
     let round = run(&situation);
     assert!(round.state.servers[&id("n4")].joining_until.is_some());
-    let explanation = autopilot::core::explain(&round.state, &round.plan, &id("n4")).unwrap();
+    let explanation = autopilot::internals::explain(&round.state, &round.plan, &id("n4")).unwrap();
     let joining = explanation.facts.iter().find(|fact| fact.reason.code() == "joining").unwrap();
     assert_eq!(joining.topic, autopilot::plan::Topic::Health);
     assert_eq!(run_for(&mut situation, Duration::from_secs(40), &StablePromoter).len(), 1);
@@ -265,7 +265,7 @@ fn dead_voter_is_swapped_atomically_if_supported() {
     let after = planned.step.apply(&situation.inputs.view.configuration).unwrap();
     assert_eq!((after.voters_count(), after.is_voter(&id("n6"))), (5, true));
     assert!(after.server(&id("n5")).is_none());
-    let explained = autopilot::core::explain(&round.state, &round.plan, &id("n6")).unwrap();
+    let explained = autopilot::internals::explain(&round.state, &round.plan, &id("n6")).unwrap();
     assert!(explained.to_string().contains(&planned.step.to_string()));
 }
 
@@ -278,7 +278,7 @@ fn swap_requires_promotable_standby_and_confirmed_failure() {
     let cordoned = healthy(5, 0).nonvoter("n6").cordoned("n6").failed("n5").with(atomic);
     assert_eq!(step(&cordoned), None);
     let short = healthy(5, 0).nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
-        inputs.memory.servers.get_mut(&id("n5")).unwrap().since = inputs.now - Duration::from_secs(20);
+        inputs.history.servers.get_mut(&id("n5")).unwrap().since = inputs.now - Duration::from_secs(20);
     });
     assert!(matches!(step(&short), Some(Step::Swap { class: None, .. })), "the outage may be a reboot");
     let kept =
@@ -291,7 +291,11 @@ fn swap_requires_promotable_standby_and_confirmed_failure() {
     let swap = step(&refused).unwrap();
     let mut refused = refused.with(|inputs| {
         let until = inputs.now + Duration::from_secs(60);
-        inputs.cool_downs = vec![autopilot::core::CoolDown { step: swap, until, error: "old peer".into() }];
+        inputs.cool_downs = vec![autopilot::core::CoolDown {
+            step: swap,
+            until,
+            cause: autopilot::core::CoolDownCause::Failed("old peer".into()),
+        }];
     });
     let steps = run_for(&mut refused, Duration::from_secs(30), &StablePromoter);
     assert!(matches!(steps[0], Step::Promote { .. }), "{steps:?}");
@@ -311,7 +315,7 @@ fn voters_can_be_replaced_repeatedly_without_deadlock() {
             kill(&mut situation, dead);
             situation = situation.nonvoter(new);
             let now = situation.inputs.now;
-            situation.inputs.memory.servers.get_mut(&id(new)).unwrap().since = now;
+            situation.inputs.history.servers.get_mut(&id(new)).unwrap().since = now;
             run_for(&mut situation, Duration::from_secs(120), &StablePromoter);
             let configuration = &situation.inputs.view.configuration;
             assert_eq!(configuration.voters_count(), 3, "atomic {atomic}: {configuration:?}");
@@ -345,7 +349,7 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
     let drained = dying.clone().drained("n3");
     assert_eq!(step(&drained), None);
     let response =
-        autopilot::core::safe_to_stop(&state, dying.inputs.overrides(), &id("n3"), dying.inputs.now);
+        autopilot::internals::safe_to_stop(&state, &dying.inputs.overrides, &id("n3"), dying.inputs.now);
     assert_eq!(response.reasons, [Reason::QuorumAfter { healthy: 2, quorum: 3 }]);
     // A swap keeps the number of voters.
     let swap = drained.nonvoter("n6").with(|inputs| inputs.capabilities.atomic = true);
@@ -354,7 +358,7 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
     let behind = healthy(5, 0).failed("n5").drained("n3").with(|inputs| {
         edit_stats(&mut inputs.view, "n4", |stats| stats.last_contact = Some(Duration::from_secs(1)));
         edit_stats(&mut inputs.view, "n3", |stats| stats.last_index = autopilot::LogIndex(1));
-        inputs.memory.servers.get_mut(&id("n3")).unwrap().healthy = false;
+        inputs.history.servers.get_mut(&id("n3")).unwrap().healthy = false;
     });
     assert_eq!(decision(&run(&behind), "n3", Action::Demote).reason.code(), "no-quorum");
     // Once the others respond again, it is demoted.
@@ -372,7 +376,7 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     let promoter = demotes(&["n6", "n7"]);
     let mut situation = seven.clone();
     let first = situation.round(&promoter);
-    situation.inputs.memory = first.memory;
+    situation.inputs.history = first.history;
     perform(&mut situation.inputs, &first.plan.step.unwrap());
     let together = decision(&situation.round(&promoter), "n7", Action::Demote);
     assert_eq!(together.verdict, Verdict::Chosen, "voters that failed together count as one removal");
@@ -381,7 +385,7 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
         decision(&situation.healthy_for("n7", Duration::ZERO).round(&promoter), "n7", Action::Demote);
     assert_eq!((second.verdict, second.reason.code()), (Verdict::Deferred, "removal-cool-down"));
     let mut exhausted = seven.clone();
-    exhausted.inputs.memory.removals = vec![exhausted.inputs.now; 2];
+    exhausted.inputs.history.removals = vec![exhausted.inputs.now; 2];
     let deferred = decision(&exhausted.round(&promoter), "n7", Action::Demote);
     assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "removal-budget"));
     // The limits do not apply to a healthy voter, because it is not presumed dead.
@@ -397,7 +401,7 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     // A server that only lags needs no witnesses, because none could confirm that it is dead.
     let behind = healthy(5, 0).config(|config| config.health.witnesses = 2).with(|inputs| {
         edit_stats(&mut inputs.view, "n5", |stats| stats.last_index = autopilot::LogIndex(1));
-        inputs.memory.servers.get_mut(&id("n5")).unwrap().healthy = false;
+        inputs.history.servers.get_mut(&id("n5")).unwrap().healthy = false;
     });
     assert_eq!(decision(&behind.round(&demotes(&["n5"])), "n5", Action::Demote).verdict, Verdict::Chosen);
 }
@@ -470,7 +474,7 @@ fn rejoin(situation: &mut Situation, server: &str) {
     let mut servers = inputs.view.configuration.servers().to_vec();
     servers.push(autopilot::Server::nonvoter(server, format!("{server}.test:8300")));
     inputs.view.configuration = autopilot::membership::Configuration::new(servers);
-    assert!(inputs.memory.readmitted(&id(server)));
+    assert!(inputs.history.readmitted(&id(server)));
     revive(situation, server);
 }
 
@@ -479,7 +483,7 @@ fn immediate_steps(situation: &mut Situation) -> Vec<(Option<Step>, &'static str
     let mut steps = Vec::new();
     for _ in 0..5 {
         let round = run(situation);
-        situation.inputs.memory = round.memory;
+        situation.inputs.history = round.history;
         let Some(planned) = round.plan.step else { break };
         perform(&mut situation.inputs, &planned);
         steps.push((Some(planned.step), planned.reason.code()));
@@ -498,14 +502,14 @@ fn returning_voter_skips_probation_if_tolerance_rises() {
         (promoted.verdict, promoted.reason),
         (Verdict::Chosen, Reason::Returned { before: 1, after: 2 })
     );
-    let new_server = situation.clone().with(|inputs| inputs.memory.tombstones.clear());
+    let new_server = situation.clone().with(|inputs| inputs.history.tombstones.clear());
     assert_eq!(step(&new_server), None, "a new server must pass probation");
     let no_flap_detection = situation.clone().config(|config| config.health.flap_limit = 0);
     assert_eq!(step(&no_flap_detection), None, "skipping probation requires flap detection");
     assert_eq!(immediate_steps(&mut situation), [(promote("n5"), "returned")]);
     run(&situation);
     assert_eq!(
-        run(&situation).memory.tombstones.len(),
+        run(&situation).history.tombstones.len(),
         0,
         "the tombstone should be dropped after the promotion"
     );

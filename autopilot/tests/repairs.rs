@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use autopilot::core::{CoolDown, Performed, Run};
+use autopilot::core::{CoolDown, Performed};
 use autopilot::health::Witnesses;
+use autopilot::internals::Run;
 use autopilot::membership::DeadClass;
 use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::testing::Situation;
@@ -28,7 +29,7 @@ fn replace_unhealthy() -> impl Promoter {
 /// Three voters, on a Raft implementation that cannot swap a voter atomically.
 fn three() -> Situation {
     three_voters().with(|inputs| {
-        inputs.memory.stable_size = Some(3);
+        inputs.history.stable_size = Some(3);
         inputs.capabilities.atomic = false;
     })
 }
@@ -37,8 +38,8 @@ fn three() -> Situation {
 /// begun.
 fn exhausted() -> Situation {
     three().with(|inputs| {
-        (inputs.memory.removals, inputs.memory.changes) = (vec![inputs.now; 5], vec![inputs.now; 30]);
-        inputs.memory.voter_removed_at = Some(inputs.now);
+        (inputs.history.removals, inputs.history.changes) = (vec![inputs.now; 5], vec![inputs.now; 30]);
+        inputs.history.voter_removed_at = Some(inputs.now);
     })
 }
 
@@ -54,7 +55,7 @@ fn exhausted_limits_delay_no_step_of_a_replacement() {
     assert_eq!(step(&replaced), remove_failed("n3"));
     let promoted_early =
         three().failed("n3").voter("n4").config(|config| config.min_quorum = 3).with(|inputs| {
-            (inputs.memory.stable_size, inputs.memory.removals) = (Some(4), vec![inputs.now; 5]);
+            (inputs.history.stable_size, inputs.history.removals) = (Some(4), vec![inputs.now; 5]);
         });
     assert_eq!(step(&promoted_early), remove_failed("n3"));
 }
@@ -69,7 +70,11 @@ fn exhausted_limits_still_delay_growth_and_shrinking() {
 fn failed_repair_is_retried_if_nothing_else_is_due() {
     let failed = three().failed("n3").nonvoter("n4").with(|inputs| {
         let step = Step::Promote { id: "n4".into(), address: "n4.test:8300".into() };
-        inputs.cool_downs.push(CoolDown { step, until: inputs.now + MINUTE, error: String::new() });
+        inputs.cool_downs.push(CoolDown {
+            step,
+            until: inputs.now + MINUTE,
+            cause: autopilot::core::CoolDownCause::Failed(String::new()),
+        });
     });
     assert_eq!(step(&failed), promote("n4"));
     assert_eq!(step(&failed.nonvoter("n5")), promote("n5"));
@@ -84,10 +89,10 @@ fn server_counts_once_against_budget() {
     let swap = Step::Swap { id: "n4".into(), address: "n4".into(), out: "n3".into(), class: None };
     for first in [swap, Step::Demote { id: "n3".into() }] {
         let mut run = Run::new(term, at, MINUTE, MINUTE);
-        run.memory = inputs.memory.clone();
+        run.history = inputs.history.clone();
         run.performed(&first, &performed);
         run.performed(&Step::Remove { id: "n3".into(), class: DeadClass::FailedNonvoter }, &performed);
-        assert_eq!(run.memory.removals.len(), 1, "{first}");
+        assert_eq!(run.history.removals.len(), 1, "{first}");
     }
 }
 
@@ -95,7 +100,7 @@ fn server_counts_once_against_budget() {
 fn low_tolerance_is_reported_with_cause_and_remedy() {
     let mut paused = three().failed("n3").nonvoter("n4");
     paused.apply_override(OverrideRequest::Pause { lasts: MINUTE, why: String::new() });
-    let four = three().voter("n4").failed("n4").with(|inputs| inputs.memory.stable_size = Some(4));
+    let four = three().voter("n4").failed("n4").with(|inputs| inputs.history.stable_size = Some(4));
     for (situation, remedy) in [
         (paused, "resume autopilot"),
         (three().failed("n3").nonvoter("n4").cordoned("n4"), "uncordon it"),

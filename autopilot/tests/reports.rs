@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use autopilot::core::{Evidence, Gathered, Inputs, Mode, Purpose, Round, RoundBuffers, Run};
+use autopilot::core::{Inputs, Mode, Round};
 use autopilot::health::{Enforcement, Latency, MemberReport};
+use autopilot::internals::{Gathered, Purpose, Run};
+use autopilot::ledger::Ledger;
 use autopilot::testing::Situation;
-use autopilot::{Config, Ledger, NodeStatus, Promoter, ServerId, StablePromoter, Step};
+use autopilot::{Config, NodeStatus, Promoter, ServerId, StablePromoter, Step};
 
 use crate::support::id;
 use crate::support::promoters::{KeepThreeVoters, Remembering, Zoned, take};
@@ -26,7 +28,6 @@ struct Leader {
 
 struct Outcome {
     inputs: Inputs,
-    evidence: Evidence,
     round: Round,
 }
 
@@ -40,7 +41,7 @@ impl Outcome {
     }
 
     fn findings(&self) -> Vec<String> {
-        self.evidence.findings(&self.round.state).into_iter().map(|it| it.code.to_string()).collect()
+        self.inputs.evidence.findings(&self.round.state).into_iter().map(|it| it.code.to_string()).collect()
     }
 
     fn failed_checks(&self, server: &str) -> Vec<&'static str> {
@@ -54,7 +55,7 @@ impl Leader {
         let situation = situation.with(|inputs| inputs.capabilities.atomic = true);
         let inputs = &situation.inputs;
         let mut run = Run::new(inputs.term, inputs.now, INTERVAL, INTERVAL * 5);
-        run.memory = inputs.memory.clone();
+        run.history = inputs.history.clone();
         let ids = || inputs.known.servers.keys().cloned();
         let latencies = ids().map(|id| (id, Latency::new(Some(ms(1)), Some(ms(1))))).collect();
         let report = |from: &ServerId| {
@@ -113,18 +114,18 @@ impl Leader {
             capabilities: inputs.capabilities,
             fetched: None,
             witnesses: BTreeMap::new(),
-            hand: inputs.hand.clone(),
+            overrides: inputs.overrides.clone(),
             reconciliation_enabled: true,
         };
-        let (inputs, evidence) = self.run.observe(inputs.now, Mode::Reconcile, gathered);
-        let round = Round::decide(&inputs, &evidence, promoter, &mut RoundBuffers::default());
+        let inputs = self.run.observe(inputs.now, Mode::Reconcile, gathered);
+        let round = Round::decide(&inputs, promoter);
         self.run.decided(&mut round.clone());
-        Outcome { inputs, evidence, round }
+        Outcome { inputs, round }
     }
 
     fn import(&mut self, ledger: &Ledger) {
         let (age, mut inputs) = (Duration::ZERO..=Duration::ZERO, self.situation.inputs.clone());
-        self.run.import(ledger, age, &mut inputs, &mut Evidence::default()).unwrap();
+        self.run.import(ledger, age, &mut inputs).unwrap();
     }
 }
 
@@ -166,8 +167,9 @@ fn leader_that_cannot_serve_is_replaced_unless_all_share_the_problem() {
 #[test]
 fn gate_refuses_a_transfer_to_a_server_that_cannot_serve() {
     let Outcome { inputs, round, .. } = Leader::of(three_voters()).hung("n2").after(6, &StablePromoter);
-    let check =
-        |to| Purpose::Step(Step::Transfer { id: id(to) }).check(&round.state, &inputs.hand, None, inputs.now);
+    let check = |to| {
+        Purpose::Step(Step::Transfer { id: id(to) }).check(&round.state, &inputs.overrides, None, inputs.now)
+    };
     assert_eq!((check("n2").map_err(|reason| reason.code()), check("n3")), (Err("not-ready"), Ok(())));
 }
 
@@ -185,7 +187,7 @@ fn broken_link_lowers_the_tolerance_and_is_named() {
     assert_eq!(leader.after(2, &StablePromoter).round.state.failure_tolerance, 1, "one failure is a blip");
     let outcome = leader.after(6, &StablePromoter);
     assert_eq!(outcome.round.state.failure_tolerance, 0);
-    let findings = outcome.evidence.findings(&outcome.round.state);
+    let findings = outcome.inputs.evidence.findings(&outcome.round.state);
     let names_both = ["n2", "n3"].iter().all(|server| findings[0].text.contains(server));
     assert!(findings[0].code == "broken-link" && names_both, "{findings:?}");
 
@@ -245,7 +247,8 @@ fn leadership_moves_only_if_writes_get_faster() {
 fn limit_on_optional_transfers_survives_a_failover() {
     let mut leader = Leader::of(three_voters()).distant();
     let Outcome { inputs, round, .. } = leader.after(40, &StablePromoter);
-    let ledger = Ledger::export(&round.state, &round.memory, &inputs.hand, &Config::default(), inputs.now);
+    let ledger =
+        Ledger::new(&round.state, round.history.clone(), &inputs.overrides, &Config::default(), inputs.now);
     // Two transfers, at the time of the export.
     let mut json = serde_json::to_value(&ledger).unwrap();
     let exported_at = json["memory"]["last_state_at"].clone();
@@ -268,7 +271,7 @@ fn less_secured_member_is_named() {
         leader.report(server).security.insert(String::from("TLS"), level);
     }
     let outcome = leader.after(2, &StablePromoter);
-    let findings = outcome.evidence.findings(&outcome.round.state);
+    let findings = outcome.inputs.evidence.findings(&outcome.round.state);
     assert_eq!(findings.len(), 1);
     assert_eq!((&*findings[0].code, &findings[0].server), ("less-secured", &Some(id("n2"))));
     assert!(findings[0].text.contains("TLS"), "{findings:?}");
@@ -282,26 +285,16 @@ fn reports_stay_out_of_the_metadata() {
 }
 
 #[test]
-fn promoter_memory_has_its_own_field_and_is_exchanged_with_release_0_1_1() {
+fn promoter_memory_has_its_own_field_and_passes_to_the_next_leader() {
     let mut leader = Leader::of(three_voters());
-    let Outcome { inputs, evidence, round } = leader.after(6, &Remembering(|_, memory| memory.set("key", 7)));
-    assert_eq!((inputs.memory.refused, round.memory.refused), (vec![], vec![]));
-    assert_eq!(serde_json::json!(evidence)["promoter_memory"]["key"]["value"], 7);
+    let Outcome { inputs, round } = leader.after(6, &Remembering(|_, memory| memory.set("key", 7)));
+    assert_eq!((inputs.history.refused, round.history.refused), (vec![], vec![]));
+    assert_eq!(serde_json::json!(inputs.evidence)["promoter_memory"]["key"]["value"], 7);
 
-    let stored = leader.run.export(&round.state, &inputs.hand, &Config::default(), inputs.now).encode();
-    let body = stored.splitn(2, |byte| *byte == b'\n').nth(1).unwrap();
-    // Release 0.1.1 reads and writes only `refused`.
-    for dropped in ["promoter", "refused"] {
-        let mut json: serde_json::Value = serde_json::from_slice(body).unwrap();
-        json["memory"].as_object_mut().unwrap().remove(dropped).unwrap();
-        let mut next = Leader::of(three_voters());
-        next.import(&serde_json::from_value(json).unwrap());
-        assert_eq!(
-            next.after(2, &StablePromoter).round.state.promoter_memory().get("key"),
-            Some(7),
-            "{dropped}"
-        );
-    }
+    let stored = leader.run.export(&round.state, &inputs.overrides, &Config::default(), inputs.now).encode();
+    let mut next = Leader::of(three_voters());
+    next.import(&Ledger::decode(&stored).unwrap());
+    assert_eq!(next.after(2, &StablePromoter).round.state.promoter_memory().get("key"), Some(7));
 }
 
 #[test]

@@ -94,7 +94,7 @@ async fn leader_that_cannot_read_the_ledger_can_hand_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_transfer_has_a_code_in_the_released_variant() {
+async fn refused_transfer_has_a_code() {
     let (_, _, builder) = fakes(3, 1);
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n2", "see [stale]").await.unwrap();
@@ -108,7 +108,7 @@ async fn refused_transfer_has_a_code_in_the_released_variant() {
         (None, "no-successor"),
     ] {
         let error = autopilot.transfer_leadership(to.map(id)).await.unwrap_err();
-        assert!(matches!(error, RequestError::Cluster(ClusterError::Refused { .. })), "{error:?}");
+        assert!(matches!(error, RequestError::Refused { .. }), "{error:?}");
         assert_eq!(error.code(), Some(code));
     }
     assert_eq!(autopilot.force().transfer_leadership(Some(id("n2"))).await, Ok(id("n2")));
@@ -139,7 +139,9 @@ async fn tombstone_of_a_failed_removal_does_not_pass_to_the_next_leader() {
     cluster.fail_next(ClusterError::NotReady);
     autopilot.remove_server("n5").await.unwrap_err();
     let next = fail_over(&cluster, &builder, &autopilot).await;
-    assert!(next.records().await.unwrap().last().unwrap().inputs.history().tombstones.is_empty());
+    assert!(
+        next.recorded_rounds().await.unwrap().last().unwrap().record.inputs.history.tombstones.is_empty()
+    );
 }
 
 async fn servers_with_a_ledger(voters: usize) -> (Servers, autopilot::Autopilot) {

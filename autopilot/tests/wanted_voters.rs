@@ -30,7 +30,7 @@ fn dead_voters_stay_while_their_votes_are_wanted() {
 #[test]
 fn healthy_voter_is_not_demoted_before_a_dead_one() {
     let cluster = stable(5, 0).failed("n5").healthy_for("n5", Duration::ZERO);
-    let cluster = cluster.with(|it| it.memory.voter_removed_at = Some(it.now - Duration::from_secs(1)));
+    let cluster = cluster.with(|it| it.history.voter_removed_at = Some(it.now - Duration::from_secs(1)));
     assert_eq!(cluster.round(&take(3)).plan.step, None, "n5 waits for the cool-down, and n4 for n5");
 }
 

@@ -23,7 +23,7 @@ fn cluster(servers: usize, newer: usize) -> Inputs {
     let mut inputs = Situation::new("n00000").inputs;
     // Every server has long been healthy, so all are promotable.
     let leader_stats = inputs.view.stats[&inputs.view.id];
-    let history = inputs.history().servers[&inputs.view.id].clone();
+    let history = inputs.history.servers[&inputs.view.id].clone();
     let mut members = Vec::new();
     for number in 0..servers {
         let (id, address) = (format!("n{number:05}"), format!("n{number:05}:8300"));
@@ -41,7 +41,7 @@ fn cluster(servers: usize, newer: usize) -> Inputs {
         known.meta = Arc::new(meta.into_iter().collect());
         inputs.known.servers.insert(known.id.clone(), known);
         inputs.view.stats.insert(id.as_str().into(), leader_stats);
-        inputs.memory.servers.insert(id.as_str().into(), history.clone());
+        inputs.history.servers.insert(id.as_str().into(), history.clone());
     }
     inputs.view.configuration = Configuration::new(members);
     inputs.mode = Mode::Reconcile;
@@ -74,14 +74,14 @@ impl Promoter for NoopPromoter {
 
 /// The time of the fastest round with reused buffers. Other load on the machine can only add to it.
 fn time(inputs: &Inputs, promoter: &dyn Promoter) -> Duration {
-    let inputs = Inputs { memory: Round::run(inputs, promoter).memory, ..inputs.clone() };
+    let inputs = Inputs { history: Round::decide(inputs, promoter).history, ..inputs.clone() };
     let (mut buffers, mut fastest, bench_start) = (RoundBuffers::default(), Duration::MAX, Instant::now());
     while bench_start.elapsed() < MEASUREMENT_TIME {
         let start = Instant::now();
-        let round = Round::run_with(&inputs, promoter, &mut buffers);
+        let round = Round::decide_in(&mut buffers, &inputs, promoter);
         fastest = fastest.min(start.elapsed());
         buffers.state = round.state;
-        buffers.memory = round.memory;
+        buffers.history = round.history;
     }
     fastest
 }

@@ -18,7 +18,7 @@ pub struct LeaderPreference {
     /// The servers that lead only if no other can. A server in both lists counts as in neither.
     pub avoided: Vec<Selector>,
     /// The minimum time before a leader is replaced. The default of ten minutes allows six transfers an hour.
-    #[serde(with = "autopilot::duration_text")]
+    #[serde(with = "autopilot::internals::duration_text")]
     pub settle: Duration,
 }
 

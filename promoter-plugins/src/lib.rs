@@ -39,7 +39,6 @@
 //! assert_eq!(changes.demotions[0].server.as_str(), "n3");
 //! ```
 
-mod compat;
 mod leader;
 mod notes;
 mod policies;
@@ -62,7 +61,6 @@ mod standbys;
 mod version;
 mod view;
 
-pub use compat::*;
 pub use leader::{LeaderPreference, Selector};
 pub use policies::{Policies, Spread};
 pub use read_replica::ReadReplicas;

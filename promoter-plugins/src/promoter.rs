@@ -126,9 +126,8 @@ impl Promoter for Policies {
         }
         if let Some(info) = &summary.upgrade {
             details.extend(info.needs.clone().map(|needs| (String::from("upgrade.needs"), needs)));
-            // A wrapper that forwards the details, but not `voters_wanted`, passes the number on in this entry.
             details
-                .extend(info.desired_voter_count.map(|it| (State::VOTERS_WANTED.to_owned(), it.to_string())));
+                .extend(info.desired_voter_count.map(|it| (String::from("voters-wanted"), it.to_string())));
         }
         for warning in warnings::all(self, state, &summary) {
             details.insert(format!("warning.{}", warning.code), warning.text);

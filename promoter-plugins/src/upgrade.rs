@@ -56,7 +56,7 @@ pub struct Upgrade {
     ///
     /// The period is kept in the promoter's memory. Without a ledger, each new leader restarts it. Under a wrapper that does
     /// not forward [`Promoter::remember`](autopilot::Promoter::remember), a server's healthy time as a non-voter counts too.
-    #[serde(with = "autopilot::duration_text::optional")]
+    #[serde(with = "autopilot::internals::duration_text::optional")]
     pub canary: Option<Duration>,
     /// The failure tolerance that must remain while a voter restarts. Only for [`UpgradeMode::Rolling`].
     pub tolerance: usize,

@@ -22,8 +22,7 @@ impl<'a> From<&PromoterInput<'a>> for View<'a> {
 
 impl<'a> From<&'a State> for View<'a> {
     fn from(state: &'a State) -> Self {
-        let min_quorum = state.details.get(State::MIN_QUORUM).and_then(|text| text.parse().ok());
-        Self { state, now: state.at, overrides: None, min_quorum: min_quorum.unwrap_or_default() }
+        Self { state, now: state.at, overrides: None, min_quorum: state.min_quorum }
     }
 }
 

@@ -89,7 +89,7 @@ fn cluster(voters: usize, servers: &[(u8, Option<Layer>)]) -> Situation {
 /// Takes one step, which must keep the current failure tolerance, or the wanted one.
 fn step(cluster: &mut Situation, promoter: &dyn Promoter, wanted: usize) {
     let round = cluster.round(promoter);
-    cluster.inputs.memory = round.memory;
+    cluster.inputs.history = round.history;
     let view = &mut cluster.inputs.view;
     match round.plan.step.as_ref().map(|planned| &planned.step) {
         Some(Step::Transfer { id }) => {

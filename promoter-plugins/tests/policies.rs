@@ -96,7 +96,7 @@ fn reused_buffers_keep_no_stale_descriptions() {
         situations.iter().flat_map(|before| situations.iter().map(move |after| (before, after)))
     {
         let mut buffers = RoundBuffers { state: before.state(&policies), ..RoundBuffers::default() };
-        let state = Round::run_with(&after.inputs, &policies, &mut buffers).state;
+        let state = Round::decide_in(&mut buffers, &after.inputs, &policies).state;
         for server in state.servers.values() {
             let expected = (policies.node_type(server, &state), policies.server_details(server, &state));
             assert_eq!((&server.node_type, &server.details), (&expected.0, &expected.1), "{}", server.id);
@@ -250,7 +250,7 @@ fn leader_preference_waits_between_transfers() {
     let led_for = |minutes: u64, situation: &Situation| {
         let situation = situation.clone().with(|inputs| {
             // The first state dates from the election.
-            inputs.memory.first_state_at = Some(inputs.now - Duration::from_secs(60 * minutes));
+            inputs.history.first_state_at = Some(inputs.now - Duration::from_secs(60 * minutes));
         });
         step(&situation, &policies)
     };
@@ -396,7 +396,7 @@ fn refused_demotion_does_not_block_leader_preference() {
 fn explanations_name_the_zone_and_the_replacement() {
     let explained = |situation: Situation, server: &str| {
         let round = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones());
-        autopilot::core::explain(&round.state, &round.plan, &server.into()).unwrap().to_string()
+        autopilot::internals::explain(&round.state, &round.plan, &server.into()).unwrap().to_string()
     };
     let standby = explained(six_servers(), "n4");
     assert!(standby.contains("Standby for n1 (zone a already has a voter)."), "{standby}");
@@ -414,7 +414,7 @@ fn drained_voter_does_not_stall_upgrade_in_promoting() {
         six_servers().voter("n4").drained("n2").drained("n5").drained("n6").nonvoter("n7").drained("n7");
     let situation = situation
         .config(|config| config.min_quorum = 4)
-        .with(|inputs| inputs.memory.stable_size = Some(3))
+        .with(|inputs| inputs.history.stable_size = Some(3))
         .with(versions(|id| id != "n7"));
     let state = situation.meta("n4", "zone", "b").meta("n7", "zone", "a").state(&policies);
     assert_eq!(state.details["upgrade.status"], "await-server-removal");
@@ -430,7 +430,7 @@ fn old_voter_covers_for_unhealthy_leader_during_upgrade() {
     let upgrading = zones
         .into_iter()
         .fold(upgrading, |it, (id, zone)| it.meta(id, "zone", zone))
-        .with(|inputs| inputs.memory.stable_size = Some(3))
+        .with(|inputs| inputs.history.stable_size = Some(3))
         .with(versions(|id| id >= "n4"));
     let action = |situation: &Situation| situation.round(&policies).plan.step.map(|it| it.step.action());
     assert_eq!(action(&upgrading), Some(Action::Demote));
@@ -452,7 +452,7 @@ fn upgrade_finds_successors_in_as_many_racks() {
         situation = situation.meta(id, "zone", &domains[2..]);
     }
     let situation =
-        situation.with(|inputs| inputs.memory.stable_size = Some(5)).with(versions(|id| id >= "b"));
+        situation.with(|inputs| inputs.history.stable_size = Some(5)).with(versions(|id| id >= "b"));
     let upgrade = policies.upgrade(&situation.round(&policies).state).expect("an upgrade");
     assert_eq!(upgrade.needs, None, "{:?}", upgrade.status);
 }

@@ -98,7 +98,7 @@ fn read_replica_keeps_type_when_application_forgets_it() {
         config.removal.replica_after = Some(Duration::from_secs(600));
     });
     // Carry the history over to a second round, in which the application no longer knows n4.
-    situation.inputs.memory = situation.round(&policy()).memory;
+    situation.inputs.history = situation.round(&policy()).history;
     let round = situation.stale("n4").round(&policy());
     let decision =
         round.plan.decisions.iter().find(|d| d.server.as_str() == "n4" && d.action == Action::Remove);

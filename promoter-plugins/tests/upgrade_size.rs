@@ -18,7 +18,7 @@ fn voters(count: usize) -> Situation {
     let ids = (2..=count).map(|number| format!("n{number}"));
     let first = Situation::new("n1").meta("n1", "version", "1");
     ids.fold(first, |cluster, id| cluster.voter(&id).meta(&id, "version", "1"))
-        .with(|inputs| inputs.memory.stable_size = Some(count))
+        .with(|inputs| inputs.history.stable_size = Some(count))
 }
 
 fn with_new_standbys(cluster: Situation, ids: &[&str]) -> Situation {
@@ -65,7 +65,7 @@ fn size_of_another_upgrade_is_ignored() {
     for version in ["2", "3"] {
         let cluster = restart(voters(3), &["n3"], "2").voter("n4").meta("n4", "version", "2");
         let cluster =
-            cluster.voter("n5").meta("n5", "version", version).with(|it| it.memory.stable_size = Some(5));
+            cluster.voter("n5").meta("n5", "version", version).with(|it| it.history.stable_size = Some(5));
         assert_eq!(remembered(&cluster), Some(json!({"version": version, "voters": 5})));
     }
 }
@@ -112,16 +112,11 @@ fn cutover_completes_under_wrappers_that_drop_the_memory_or_the_details() {
 }
 
 #[test]
-fn wrapper_sets_or_drops_the_number_in_its_details() {
+fn number_passes_through_a_declared_wrapper_whatever_its_details_say() {
     let cluster = with_new_standbys(voters(3), &["n4", "n5"]);
     for is_declared in [true, false] {
-        let wanted = |edit_details| {
-            let wrapper = Wrapper { inner: Box::new(policies()), is_declared, edit_details };
-            cluster.state(&wrapper.restrict("", |_| true)).voters_wanted()
-        };
-        assert_eq!(wanted(|_| {}), Some(3));
-        assert_eq!(wanted(BTreeMap::clear), None);
-        assert_eq!(wanted(|details| _ = details.insert(State::VOTERS_WANTED.into(), "5".into())), Some(5));
+        let wrapper = Wrapper { inner: Box::new(policies()), is_declared, edit_details: BTreeMap::clear };
+        assert_eq!(cluster.state(&wrapper).voters_wanted(), is_declared.then_some(3));
     }
 }
 
@@ -151,6 +146,6 @@ fn typed_number_passes_through_every_combinator_and_is_published() {
     for inner in [Policies::default(), policies()] {
         let boxed: Box<dyn Promoter> = Box::new(Five(inner).restrict("", |_| true).extend_with(|_, _| {}));
         let state = with_new_standbys(voters(3), &["n4", "n5"]).state(&ReadReplicas::with_inner(boxed));
-        assert_eq!((state.stable_size, &*state.details[State::VOTERS_WANTED]), (Some(5), "5"));
+        assert_eq!((state.stable_size, state.voters_wanted()), (Some(5), Some(5)));
     }
 }

@@ -11,6 +11,11 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
 use raft::core::{Entry, EntryKind, HardState, SnapshotMeta, Write};
+use raft::internals::wire::{
+    Call, Configuration, FrameBuffer, Limits, MsgpackError, RequestFrame, ResponseFrame, TimeFormat,
+    WireError, decode_peers, encode_peers,
+};
+use raft::internals::{retell_request, retell_response};
 use raft::recovery::{PEERS_FILE, RecoverError, recover_from_file};
 use raft::sessions::SessionStateMachine;
 use raft::storage::{
@@ -18,11 +23,6 @@ use raft::storage::{
 };
 use raft::stream::{self, ApplyMessage, ApplyStream};
 use raft::testing::MemoryFileSystem;
-use raft::transport::wire::{
-    Call, Configuration, FrameBuffer, Limits, MsgpackError, RequestFrame, ResponseFrame, TimeFormat,
-    WireError, decode_peers, encode_peers,
-};
-use raft::transport::{retell_request, retell_response};
 use raft::{EntryId, LogIndex, Server, SnapshotWriter, StateMachine, Suffrage, Term};
 
 /// A fuzz target: takes arbitrary bytes, and panics if a property is violated.

@@ -6,8 +6,8 @@ use raft_types::EntryId;
 
 use crate::core::{Entry, EntryKind, Write};
 use crate::storage::{DataDirectory, FileLog, LogOptions, LogStore, StdFileSystem};
-use crate::transport::retell_request;
-use crate::transport::wire::{AppendEntriesRequest, Header, Limits, Log, RequestFrame, TimeFormat};
+use crate::transport::codec::{AppendEntriesRequest, Header, Limits, Log, RequestFrame, TimeFormat};
+use crate::transport::convert::retell_request;
 
 #[test]
 fn append_does_not_allocate_after_warm_up() {

@@ -272,6 +272,18 @@ impl ReloadableConfig {
     }
 }
 
+impl SnapshotSchedule {
+    /// The schedule that these thresholds select, if none is chosen.
+    pub(crate) const fn implied(entries: u64, bytes: usize) -> Self {
+        match (entries, bytes) {
+            (SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES) => Self::Adaptive,
+            (SNAPSHOT_THRESHOLD, _) => Self::ExactBytes,
+            (_, SNAPSHOT_THRESHOLD_BYTES) => Self::ExactEntries,
+            _ => Self::Exact,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,8 @@
 //! One error enum for each operation. Every variant says whether a retry is safe and whether anything may
 //! have changed.
 
+use std::borrow::Cow;
+
 use raft_types::{ClusterId, ConfigurationError, EntryId, LogIndex, ServerId};
 use thiserror::Error;
 
@@ -90,12 +92,12 @@ pub enum ProposeError {
     },
     /// While the command was pending, leadership was lost, the server stopped, or the state machine stalled
     /// for [`Config::apply_stall_limit`](crate::Config::apply_stall_limit); or the response to a forwarded command did not
-    /// arrive. It **may** still be applied: read before retrying. For a forwarded command, a warning in the log names the
-    /// cause.
-    #[error(
-        "no response arrived, because leadership or a connection was lost, a server stopped or stalled, or a forwarded response exceeded 48 MiB; the command may be applied yet"
-    )]
-    OutcomeUnknown,
+    /// arrive. It **may** still be applied: read before retrying.
+    #[error("no response arrived, because {cause}; the command may be applied yet")]
+    OutcomeUnknown {
+        /// What happened instead.
+        cause: Cow<'static, str>,
+    },
     /// A restore replaced the state while the command was pending. Its effect is lost with the old state,
     /// unless the restore fails: read before retrying.
     #[error("a snapshot was restored while the command waited")]
@@ -135,8 +137,16 @@ impl ProposeError {
             | Self::AwaitsChoice
             | Self::NotForwarded(_)
             | Self::WithinStateMachine => false,
-            Self::OutcomeUnknown | Self::AbortedByRestore => true,
+            Self::OutcomeUnknown { .. } | Self::AbortedByRestore => true,
         }
+    }
+
+    /// The reply to a pending command was dropped.
+    pub(crate) const ABANDONED: Self =
+        Self::unknown("the server has stopped, or its state machine has stalled");
+
+    pub(crate) const fn unknown(cause: &'static str) -> Self {
+        Self::OutcomeUnknown { cause: Cow::Borrowed(cause) }
     }
 }
 
@@ -223,7 +233,7 @@ pub enum ReadError {
     /// Called from this server's state machine, which would deadlock. A retry from there fails again.
     #[error("a state machine cannot wait for its own server to be up to date")]
     WithinStateMachine,
-    /// The local state has diverged, so the server is [out of service](crate::Raft::set_quarantined). Read from another
+    /// The local state has diverged, so the server is out of service. Read from another
     /// server.
     #[error("the state of this server differs from the cluster's, so it serves no reads until it is rebuilt")]
     Quarantined,

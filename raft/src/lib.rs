@@ -82,7 +82,8 @@
 //! Reading order: [`core`], [`storage`], then the driver behind [`Raft`].
 #![cfg_attr(
     not(feature = "tokio"),
-    allow(rustdoc::broken_intra_doc_links, reason = "the overview links to the items of every feature")
+    allow(rustdoc::broken_intra_doc_links, reason = "the overview links to the items of every feature"),
+    allow(dead_code, unused_imports, reason = "parts of the core serve only the driver")
 )]
 
 #[cfg(feature = "tokio")]
@@ -91,9 +92,9 @@ pub mod core;
 pub mod digest;
 pub mod election;
 pub mod fence;
-pub mod recovery;
 #[doc(hidden)]
-pub mod repair;
+pub mod internals;
+pub mod recovery;
 pub mod sessions;
 pub mod storage;
 pub mod testing;
@@ -101,14 +102,13 @@ pub mod testing;
 // With MinGW, the counter's thread-local storage allocates, and so recurses.
 #[cfg(all(test, feature = "tokio", not(all(windows, target_env = "gnu"))))]
 mod allocation_tests;
-#[cfg(not(feature = "tokio"))]
-mod compat;
 mod config;
 #[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "tokio")]
 mod error;
 mod intercept;
+mod repair;
 mod state_machine;
 #[cfg(feature = "tokio")]
 pub mod stream;
@@ -123,7 +123,7 @@ pub use core::Role;
 #[cfg(feature = "tokio")]
 pub use driver::{
     Applied, Call, CallOptions, Calls, ConfigurationState, Executor, Leadership, LeadershipWatch, LeaseRead,
-    Metrics, Observation, Observer, Operation, PeerMetrics, Proposed, Raft, RaftBuilder, Rebuild, Service,
+    Metrics, Observation, Observer, Operation, PeerMetrics, Proposal, Proposed, Raft, RaftBuilder, Service,
     StartFailure, Stats, WeakRaft,
 };
 #[cfg(feature = "tokio")]
@@ -138,6 +138,4 @@ pub use raft_types::{
     ClusterId, Configuration, ConfigurationChange, ConfigurationError, EntryId, Fork, History, Incarnation,
     LogIndex, Relation, Server, ServerAddress, ServerId, Suffrage, Term, Time,
 };
-#[doc(hidden)]
-pub use state_machine::ledger_guard::claim_ledger;
 pub use state_machine::{Checkpoint, Digester, SnapshotHeader, SnapshotWriter, StateMachine};

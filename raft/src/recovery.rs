@@ -35,7 +35,6 @@ use std::fmt;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use raft_types::input::format;
 use raft_types::{
     ClusterId, Configuration, ConfigurationError, EntryId, History, Incarnation, LogIndex, Server,
     ServerAddress, ServerId, Suffrage,
@@ -201,10 +200,9 @@ fn read_peers_on(fs: &dyn FileSystem, path: &Path) -> Result<Configuration, Peer
     if bytes.len() as u64 > PEERS_BYTES_MAX {
         return Err(PeersError::TooLarge { path: path.to_owned() });
     }
-    let text = format::reject_binary(&bytes).and_then(|()| format::decode(bytes));
-    let configuration = text
-        .map_err(serde_json::Error::io)
-        .and_then(|text| parse_peers(text.as_bytes()))
+    let configuration = str::from_utf8(&bytes)
+        .map_err(|_| serde::de::Error::custom("it is not UTF-8 text; save it as UTF-8"))
+        .and_then(|text| parse_peers(text.trim_start_matches('\u{feff}').as_bytes()))
         .map_err(|source| PeersError::Malformed { path: path.to_owned(), source })?;
     configuration.validate().map_err(|source| PeersError::Invalid { path: path.to_owned(), source })?;
     Ok(configuration)

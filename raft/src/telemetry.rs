@@ -16,8 +16,6 @@ use std::time::{Duration, Instant};
 /// matches this one.
 pub use metrics;
 
-pub use crate::compat::deprecated::telemetry::*;
-
 /// How often saturation (the fraction of time that a loop is busy) is reported. Also the resolution of the metric for
 /// the age of the oldest log entry.
 pub(crate) const SATURATION_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,10 +4,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft::sessions::{Session, SessionError, SessionStateMachine};
-use raft::transport::wire::{
+use raft::internals::wire::{
     FrameBuffer, Limits, RequestFrame, RequestPreVoteResponse, ResponseBody, ResponseFrame,
 };
+use raft::sessions::{Session, SessionError, SessionStateMachine};
 use raft::transport::{TcpOptions, TcpTransport};
 use raft::{Call, CallError, CallOptions, Calls, Config, Executor, Operation, ProposeError, Raft, Service};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,7 +49,11 @@ async fn next(calls: &mut Calls) -> Call {
 async fn any_server_proposes_and_gets_the_response() {
     let cluster = Cluster::bootstrapped(&IDS, Config::default()).await;
     for (position, id) in IDS.into_iter().enumerate() {
-        let applied = cluster[id].raft.propose_to_leader_with(id, "extension".into()).await.unwrap();
+        let applied = cluster[id]
+            .raft
+            .propose_to_leader(raft::Proposal::new(id).with_extensions("extension"))
+            .await
+            .unwrap();
         assert_eq!(applied.response, position.to_string());
         assert_eq!(cluster["a"].raft.entry(applied.id.index).await.unwrap().extensions, "extension");
     }
@@ -128,7 +132,10 @@ async fn repeated_session_request_does_not_deny_an_earlier_attempt() {
     // The caller gives up, and the next attempts do not reach the leader.
     tokio::time::timeout(Duration::from_millis(10), request.send_to_leader(follower)).await.unwrap_err();
     cluster.network.cut(address("b"), address("a"));
-    assert_eq!(request.send_to_leader(follower).await, Err(ProposeError::OutcomeUnknown.into()));
+    std::assert_matches!(
+        request.send_to_leader(follower).await,
+        Err(SessionError::Propose(ProposeError::OutcomeUnknown { .. }))
+    );
     assert_eq!(cluster["a"].commands(), ["once"]);
 
     let error = session.request("never").send_to_leader(follower).await.unwrap_err();
@@ -167,7 +174,10 @@ async fn token_resumes_a_session_on_another_server_until_it_is_closed() {
 
     let session: Session = last.parse().unwrap();
     cluster.network.isolate(address("c"));
-    assert_eq!(write("c", &next, "second").await, Err(ProposeError::OutcomeUnknown.into()));
+    std::assert_matches!(
+        write("c", &next, "second").await,
+        Err(SessionError::Propose(ProposeError::OutcomeUnknown { .. }))
+    );
     session.close(&cluster["b"].raft).await.expect("a member that is down does not matter");
     assert_eq!(write("b", &last, "third").await, Err(SessionError::Expired));
 
@@ -183,7 +193,7 @@ async fn lost_response_is_repeated_only_in_a_session() {
     let follower = &cluster["b"].raft;
     let mut session = Session::open_on_leader(follower).await.unwrap();
     cluster.network.cut(address("a"), address("b"));
-    assert_eq!(follower.propose_to_leader("plain").await, Err(ProposeError::OutcomeUnknown));
+    std::assert_matches!(follower.propose_to_leader("plain").await, Err(ProposeError::OutcomeUnknown { .. }));
 
     let request = session.request("in a session");
     let heal = async {

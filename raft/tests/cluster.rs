@@ -42,7 +42,7 @@ async fn isolated_leader_fails_clients_and_is_replaced() {
     old.raft.propose("before").await.unwrap();
     cluster.network.isolate(address(old.id));
     let lost = old.raft.propose("lost").await;
-    assert_eq!(lost, Err(ProposeError::OutcomeUnknown));
+    std::assert_matches!(lost, Err(ProposeError::OutcomeUnknown { .. }));
     assert!(matches!(old.raft.linearizable_read().await, Err(ReadError::NotLeader { .. })));
     let new = cluster.leader().await;
     assert_ne!(new.id, old.id);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft::internals::Repairs;
 use raft::storage::{FileSystem, LogOptions};
 use raft::testing::MemoryFileSystem;
 use raft::transport::MemoryNetwork;
@@ -64,7 +65,7 @@ impl Cluster<Counter> {
     async fn checkpoint(&self, ids: &[&str], count: u64) {
         for id in ids {
             assert_eq!(self.count(id).await, count);
-            self[*id].raft.compact_to_checkpoint().await.unwrap();
+            Repairs(&self[*id].raft).compact_to_checkpoint().await.unwrap();
             self.wait_on(id, |metrics| metrics.log_bytes == 0).await;
         }
     }
@@ -94,7 +95,7 @@ async fn long_log_is_replayed_from_disk() {
 
     // The rewrite must not drop the entries that are only on disk.
     let raft = cluster["a"].raft.clone();
-    let (rewritten, ()) = tokio::join!(raft.rewrite_log(), async {
+    let (rewritten, ()) = tokio::join!(Repairs(&raft).rewrite_log(), async {
         raft.verify_leader().await.unwrap();
         cluster["a"].machine.apply_gate.open();
     });
@@ -199,7 +200,7 @@ async fn last_voter_keeps_snapshot() {
     cluster.checkpoint(&["a", "b"], 5).await;
     cluster["a"].raft.remove_server("b".into(), None).await.unwrap();
     cluster.wait_on("a", |metrics| metrics.snapshot_index > LogIndex::ZERO).await;
-    cluster["a"].raft.compact_to_checkpoint().await.unwrap_err();
+    Repairs(&cluster["a"].raft).compact_to_checkpoint().await.unwrap_err();
     cluster.stop("a").await;
     cluster["a"].machine.database = Some(Arc::default());
     cluster.resume("a").await.unwrap();
@@ -217,7 +218,7 @@ async fn quorum_recovery_continues_from_a_checkpoint() {
         cluster.wait_on("a", |metrics| metrics.leader.is_none()).await;
         let (raft, alone) = (&cluster["a"].raft, voters(&["a"]));
         if is_online {
-            raft.recover(raft.current_metrics().last, alone).await.unwrap();
+            Repairs(raft).recover(raft.current_metrics().last, alone).await.unwrap();
         } else {
             cluster.stop("a").await;
             let mut directory = cluster["a"].stores.directory();
@@ -255,9 +256,9 @@ async fn crash_during_checkpoint_loses_nothing() {
             cluster.resume("c").await.unwrap();
             let started = fs.operations();
             fs.stop_after(Some(operations));
-            if cluster["c"].raft.compact_to_checkpoint().await.is_ok() {
+            if Repairs(&cluster["c"].raft).compact_to_checkpoint().await.is_ok() {
                 // A rewrite waits for all earlier writes.
-                let _ = cluster["c"].raft.rewrite_log().await;
+                let _ = Repairs(&cluster["c"].raft).rewrite_log().await;
             }
             cluster.stop("c").await;
             let is_complete = fs.operations() - started < operations;

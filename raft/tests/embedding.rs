@@ -211,7 +211,10 @@ impl StateMachine for ReentrantMachine {
             } else {
                 let submitted =
                     runtime.block_on(raft.submit("later")).expect("submit should only wait for the log");
-                assert_eq!(runtime.block_on(submitted.applied()), Err(ProposeError::OutcomeUnknown));
+                std::assert_matches!(
+                    runtime.block_on(submitted.applied()),
+                    Err(ProposeError::OutcomeUnknown { .. })
+                );
                 runtime.block_on(call_server(raft))
             };
             *self.results.lock().unwrap() = Some(results);
@@ -232,10 +235,10 @@ async fn reentrant_results(machine: ReentrantMachine, config: Config) -> CallRes
     let raft = start_single(memory_builder("a", machine.clone()).config(config).seed(1)).await;
     assert!(machine.server.set((raft.clone(), Handle::current())).is_ok());
     let result = with_timeout("the reentrant command", raft.propose("reenter")).await;
-    assert_eq!(result.err(), machine.via_task.then_some(ProposeError::OutcomeUnknown));
+    assert_eq!(result.err().map(|it| it.may_be_applied()), machine.via_task.then_some(true));
     // Commands fail until the stall has ended.
     with_timeout("the next command", async {
-        while raft.propose("x").await == Err(ProposeError::OutcomeUnknown) {}
+        while matches!(raft.propose("x").await, Err(ProposeError::OutcomeUnknown { .. })) {}
     })
     .await;
     assert!(raft.current_metrics().ready, "the server should keep accepting commands");
@@ -268,9 +271,9 @@ async fn reentrant_calls_via_task_do_not_deadlock() {
     let results =
         reentrant_results(machine, Config { apply_stall_limit: Some(Duration::ZERO), ..Config::default() })
             .await;
-    assert_eq!(
+    std::assert_matches!(
         (results.0, results.1),
-        (Err(ProposeError::OutcomeUnknown), Err(ProposeError::OutcomeUnknown))
+        (Err(ProposeError::OutcomeUnknown { .. }), Err(ProposeError::OutcomeUnknown { .. }))
     );
     assert_eq!((results.2, results.3), (Err(ReadError::Unconfirmed), Err(ReadError::Unconfirmed)));
     assert!(matches!(results.4, Err(SnapshotError::StateMachineBusy)), "{:?}", results.4);

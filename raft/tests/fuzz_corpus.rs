@@ -12,14 +12,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use raft::core::{Entry, EntryKind, SnapshotMeta};
+use raft::internals::wire::{
+    Header, InstallSnapshotRequest, InstallSnapshotResponse, ReadIndexRequest, ReadIndexResponse,
+    RequestFrame, ResponseBody, ResponseFrame, TimeFormat,
+};
 use raft::sessions::SessionStateMachine;
 use raft::storage::{DataDirectory, LogOptions};
 use raft::stream;
 use raft::testing::MemoryFileSystem;
-use raft::transport::wire::{
-    Header, InstallSnapshotRequest, InstallSnapshotResponse, ReadIndexRequest, ReadIndexResponse,
-    RequestFrame, ResponseBody, ResponseFrame, TimeFormat,
-};
 use raft::{Configuration, EntryId, LogIndex, Server, StateMachine as _};
 use serde_json::Value;
 

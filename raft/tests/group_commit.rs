@@ -52,7 +52,7 @@ async fn d02_failed_sync_fails_all_waiting_proposals() {
                 match with_timeout("a proposal", proposal).await.unwrap() {
                     Ok(command) => _ = acknowledged.insert(command),
                     Err(error) => {
-                        assert_eq!(error, ProposeError::OutcomeUnknown);
+                        std::assert_matches!(error, ProposeError::OutcomeUnknown { .. });
                         refused += 1;
                     }
                 }

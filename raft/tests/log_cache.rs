@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use raft::core::{Entry, LogSummary, Write};
-use raft::storage::{FileLog, FileSystem, LazyLog, LogOptions, LogReader, LogStore, Recovered, StorageError};
+use raft::internals::LazyLog;
+use raft::storage::{FileLog, FileSystem, LogOptions, LogReader, LogStore, Recovered, StorageError};
 use raft::{Config, EntryError, LogIndex, Observation, ProposeError};
 
 use crate::support::storage::{

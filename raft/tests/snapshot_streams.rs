@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft::storage::{DataDirectory, LogOptions};
-use raft::transport::wire::{
+use raft::internals::wire::{
     self, AppendEntriesRequest, Call, FrameBuffer, Header, InstallSnapshotRequest, Limits, RequestFrame,
     RequestPreVoteRequest, ResponseBody, ResponseFrame, TimeFormat,
 };
+use raft::storage::{DataDirectory, LogOptions};
 use raft::transport::{TcpOptions, TcpTransport};
 use raft::{Config, LogIndex, RaftBuilder, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

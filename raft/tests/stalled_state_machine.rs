@@ -67,7 +67,10 @@ async fn l12_hung_state_machine_transfers_leadership() {
     successor.raft.wait_until_ready().await;
     with_timeout("a read on the new leader", successor.raft.linearizable_read()).await.unwrap();
     assert_eq!(successor.commands(), ["slow"]);
-    assert_eq!(with_timeout("the command", command).await.unwrap(), Err(raft::ProposeError::OutcomeUnknown));
+    std::assert_matches!(
+        with_timeout("the command", command).await.unwrap(),
+        Err(raft::ProposeError::OutcomeUnknown { .. })
+    );
     hangs.store(false, Ordering::SeqCst);
     cluster.shutdown().await;
 }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::core::SnapshotMeta;
+use raft::internals::repair::Remains;
 use raft::recovery::{ShortLog, accept_short_log};
-use raft::repair::Remains;
 use raft::storage::{
     DataDirectory, FileLog, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StorageError,
 };

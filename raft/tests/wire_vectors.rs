@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use raft::transport::wire::{
+use raft::internals::wire::{
     Call, Configuration, FrameBuffer, Header, Limits, Log, RequestFrame, ResponseBody, ResponseFrame,
     TimeFormat, Timestamp, WireError, decode_peers, encode_peers,
 };
@@ -263,7 +263,7 @@ fn go_configurations_round_trip() {
         let configuration = Configuration::decode(data.clone(), &Limits::default()).expect(name);
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let fields = configuration.servers.as_ref().map(|servers| {
-            let server = |s: &raft::transport::wire::Server| {
+            let server = |s: &raft::internals::wire::Server| {
                 json!({ "Address": text(&s.address), "ID": text(&s.id), "Suffrage": s.suffrage })
             };
             servers.iter().map(server).collect::<Vec<_>>()

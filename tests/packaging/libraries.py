@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 PROJECT = Path(__file__).resolve().parents[2]
-LIBRARIES = ["raft/types", "raft", "autopilot", "promoter-plugins"]
+LIBRARIES = ["raft/files", "raft/types", "raft", "autopilot", "promoter-plugins"]
 ADAPTER = "autopilot/adapters/openraft"
 FOLDERS = [*LIBRARIES, ADAPTER]
 LICENCES = ["LICENSE-APACHE", "LICENSE-MIT"]

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use autopilot_node::config::redact_usage_error;
+use autopilot_node::internals::redact_usage_error;
 use autopilot_node::process;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 

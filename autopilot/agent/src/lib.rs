@@ -34,7 +34,6 @@ pub mod kv;
 
 mod agent;
 mod cli;
-mod compat;
 mod dev;
 mod dispatch;
 mod notes;
@@ -44,6 +43,7 @@ mod tests;
 
 pub use agent::{Agent, log_to_stderr, run, run_with, run_with_reloads};
 pub use autopilot_node::gossip as members;
-pub use autopilot_node::{Addresses, Setup, StartError, address, config, gossip};
-pub use autopilot_operator::{duration, typed};
+pub use autopilot_node::internals::address;
+pub use autopilot_node::{Addresses, Setup, StartError, config, gossip};
+pub use autopilot_operator::{duration, internals};
 pub use dispatch::command_line;

@@ -77,7 +77,7 @@
 // * `server`: starts and stops the parts, serves HTTP, and connects autopilot and the operator API;
 // * `node`: what an application calls;
 // * `testing`: clusters for an application's tests;
-// * `compat`: earlier releases. Each submodule has the place in this order of the module that it is named after.
+// * `internals`: what the agent and this project's tests need beyond the API.
 mod cluster;
 pub mod config;
 mod machine;
@@ -87,16 +87,15 @@ mod node;
 mod server;
 mod system;
 
-mod compat;
+#[doc(hidden)]
+pub mod internals;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use self::cluster::read;
-pub use self::machine::control;
 pub use self::maintenance::backup;
-pub use self::network::{address, gossip, headers, security};
+pub use self::network::gossip;
 #[cfg(feature = "cli")]
 pub use self::node::process;
 
@@ -116,4 +115,3 @@ pub use self::network::address::Addresses;
 pub use self::node::builder::Builder;
 pub use self::node::{Node, RunError};
 pub use self::server::StartError;
-pub use self::server::http::ApiServer;

@@ -13,8 +13,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use autopilot::core::{Evidence, Inputs, Record};
-use autopilot::plan::PlannedStep;
+use autopilot::core::Record;
 use autopilot::{Autopilot, Time};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -38,9 +37,8 @@ const SERVERS_MAX: usize = 500;
 #[derive(Serialize)]
 struct Line<'a> {
     unix_ms: u64,
-    inputs: &'a Inputs,
-    evidence: &'a Evidence,
-    step: &'a Option<PlannedStep>,
+    #[serde(flatten)]
+    record: &'a Record,
     /// Omitted if they are the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<Value>,
@@ -59,11 +57,10 @@ impl ClockReading {
     }
 
     /// Serializes a round with its date and policy rules, without a newline.
-    pub(crate) fn line(self, record: &Record, evidence: &Evidence, rules: Option<&str>) -> String {
-        let Record { inputs, step } = record;
-        let age = u64::try_from(self.now.since(inputs.now).as_millis()).unwrap_or(u64::MAX);
+    pub(crate) fn line(self, record: &Record, rules: Option<&str>) -> String {
+        let age = u64::try_from(self.now.since(record.inputs.now).as_millis()).unwrap_or(u64::MAX);
         let rules = rules.and_then(|rules| serde_json::from_str(rules).ok());
-        let line = Line { unix_ms: self.unix_ms.saturating_sub(age), inputs, evidence, step, rules };
+        let line = Line { unix_ms: self.unix_ms.saturating_sub(age), record, rules };
         serde_json::to_string(&line).expect("a record is serializable as JSON")
     }
 }
@@ -188,15 +185,13 @@ async fn follow(mut journal: Journal, autopilot: &Autopilot) -> Journal {
     let mut states = autopilot.state_changes();
     let mut last = None;
     loop {
-        let mut rounds = autopilot.rounds().await.unwrap_or_default();
+        let mut rounds = autopilot.recorded_rounds().await.unwrap_or_default();
         rounds.retain(|round| last.is_none_or(|last| round.record.inputs.now > last));
         last = rounds.last().map(|round| round.record.inputs.now).or(last);
         rounds.retain(|round| round.record.inputs.view.configuration.servers().len() <= SERVERS_MAX);
         let clock = ClockReading::of(autopilot);
         let write = move || {
-            let lines = rounds
-                .iter()
-                .map(|round| clock.line(&round.record, &round.evidence, round.settings.as_deref()));
+            let lines = rounds.iter().map(|round| clock.line(&round.record, round.settings.as_deref()));
             journal.append(clock.unix_ms, lines);
             journal
         };
@@ -220,14 +215,14 @@ mod tests {
 
     fn record() -> Record {
         let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
-        let step = Round::run(&inputs, &StablePromoter).plan.step;
+        let step = Round::decide(&inputs, &StablePromoter).plan.step;
         Record { inputs, step }
     }
 
     /// Appends a round one second after it ran.
     fn append(journal: &mut Journal, record: &Record, unix_ms: u64) {
         let clock = ClockReading { now: record.inputs.now + std::time::Duration::from_secs(1), unix_ms };
-        journal.append(unix_ms, std::iter::once(clock.line(record, &Evidence::default(), None)));
+        journal.append(unix_ms, std::iter::once(clock.line(record, None)));
     }
 
     fn lines(bytes: &[u8]) -> Vec<String> {

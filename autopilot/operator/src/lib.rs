@@ -24,14 +24,14 @@
 )]
 
 pub mod api;
-pub mod clock;
 pub mod duration;
 pub mod http;
+#[doc(hidden)]
+pub mod internals;
 pub mod settings;
-pub mod typed;
 
 mod capacity;
-mod compat;
+mod clock;
 mod endpoints;
 mod events;
 mod history;
@@ -41,6 +41,7 @@ mod metrics;
 mod names;
 mod notes;
 mod operator;
+mod typed;
 
 pub use self::endpoints::ui::web_ui;
 pub use self::host::{Host, LogProgress, ServerName};

@@ -1,8 +1,5 @@
 //! Cleans up user input: values that a user has typed into a shell or a text file.
 
-use std::io;
-use std::path::Path;
-
 /// Strips surrounding whitespace, including carriage returns, and quotes.
 ///
 /// Docker keeps the quotes in an environment file, and a shell leaves the carriage return of a Windows line ending.
@@ -11,14 +8,6 @@ pub fn plain(text: &str) -> &str {
     let text = text.trim();
     let inner = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
     inner.map_or(text, str::trim)
-}
-
-/// Reads a text file in UTF-8 or UTF-16, which Windows tools write, and drops its byte order mark.
-///
-/// # Errors
-/// The file cannot be read, or has another encoding.
-pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    autopilot::input::format::decode(std::fs::read(path)?)
 }
 
 #[cfg(test)]

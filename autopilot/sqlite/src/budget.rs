@@ -13,9 +13,9 @@ use rusqlite::trace::StmtRef;
 use rusqlite::{Connection, StatementStatus};
 
 use crate::growth::Growth;
-use crate::{compat, schema};
+use crate::{revisions, schema};
 
-/// Raise it with every change of what is counted, unless that change depends on the [revision](compat::REVISION).
+/// Raise it with every change of what is counted, unless that change depends on the [revision](revisions::REVISION).
 const COUNTING_VERSION: u32 = 1;
 /// The interval of the progress handler.
 pub(crate) const STEPS_PER_TICK: u16 = 1000;
@@ -58,7 +58,7 @@ pub(crate) struct Limits {
 
 impl Limits {
     pub(crate) fn new(context: &Context) -> Self {
-        Self { budget: context.budget, follows_0_1_4: compat::follows_0_1_4(context), ..Self::default() }
+        Self { budget: context.budget, follows_0_1_4: revisions::follows_0_1_4(context), ..Self::default() }
     }
 
     pub(crate) fn for_probe(self) -> Self {
@@ -138,7 +138,7 @@ impl Meter {
             return false;
         }
         if follows_0_1_4 {
-            return compat::may_grow(sql);
+            return revisions::may_grow(sql);
         }
         growth.may_grow(sql).unwrap_or_else(|error| {
             self.failure = Some(error);

@@ -20,7 +20,7 @@ use crate::temp_dir::TempDir;
 use crate::view::{Pool, View};
 use crate::wal::{self, Wal};
 use crate::writer::Writer;
-use crate::{budget, compat, pending, script, snapshot, vacuum};
+use crate::{budget, pending, revisions, script, snapshot, vacuum};
 
 const CREATE: &str = "
     PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; BEGIN;
@@ -169,7 +169,7 @@ impl<C: Command> Durable for Sqlite<C> {
     }
 
     fn revision() -> u32 {
-        compat::REVISION
+        revisions::REVISION
     }
 
     fn meter() -> Option<u32> {

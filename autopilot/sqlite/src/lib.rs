@@ -49,7 +49,6 @@
 mod budget;
 mod clock;
 mod command;
-mod compat;
 mod convert;
 mod database;
 mod deferred;
@@ -61,6 +60,7 @@ mod indexed_time;
 mod math;
 mod pending;
 mod random;
+mod revisions;
 mod row;
 mod schema;
 mod script;

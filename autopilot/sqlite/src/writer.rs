@@ -26,7 +26,7 @@ use crate::row::Rows;
 use crate::schema::{self, mentions};
 use crate::snapshot::Import;
 use crate::wal::{self, Wal};
-use crate::{compat, math, random, script, vacuum};
+use crate::{math, random, revisions, script, vacuum};
 
 // A cached statement is not authorized again. The comments keep the application's SQL from matching these.
 const BEGIN: &str = "BEGIN /* autopilot */ IMMEDIATE";
@@ -119,7 +119,7 @@ impl Writer {
             guard,
             clock,
             indexed_time,
-            revision: Cell::new(compat::REVISION),
+            revision: Cell::new(revisions::REVISION),
             quoted_names: RefCell::default(),
             used_up_sequences,
             deferred_keys,
@@ -163,7 +163,7 @@ impl Writer {
             Ok(_) => self.accepted.push((encoded, *context, limits.for_replay())),
             Err(Error::Rejected(ref rejected)) => {
                 match limits.value_bytes.filter(|_| rejected.is_too_big()) {
-                    Some(_) if compat::follows_0_1_4(context) => result = Err(Error::invalid(OVER_BUDGET)),
+                    Some(_) if revisions::follows_0_1_4(context) => result = Err(Error::invalid(OVER_BUDGET)),
                     Some(bytes) => result = Err(Error::over_value_limit(bytes)),
                     None => {}
                 }
@@ -243,10 +243,10 @@ impl Writer {
         let pending = pending::scripts::<C>(context);
         let quoting = (!pending.is_empty()).then(BTreeSet::new);
         let mut run = Run { meter, may_roll_back, quoting, written: written.collect(), ..Run::default() };
-        if !compat::follows_0_1_4(context) {
+        if !revisions::follows_0_1_4(context) {
             run.denied_functions = random::denied_functions(self.has_locales);
         }
-        if self.has_full_text && !compat::allows_scores(context) {
+        if self.has_full_text && !revisions::allows_scores(context) {
             run.unscored = Some(Arc::clone(&self.full_text_tables));
         }
         let limit_values = |bytes| self.db.set_limit(Limit::SQLITE_LIMIT_LENGTH, bytes);
@@ -271,13 +271,13 @@ impl Writer {
 
     /// Release 0.1.4 has no math functions. For its entries, a statement that names one must not even compile.
     fn follow_rules(&self, context: &Context) -> rusqlite::Result<()> {
-        let (before, revision) = (self.revision.get(), context.revision.min(compat::REVISION));
+        let (before, revision) = (self.revision.get(), context.revision.min(revisions::REVISION));
         if revision == before {
             return Ok(());
         }
         // The cached statements were compiled and authorized by the other rules.
         self.db.flush_prepared_statement_cache();
-        if compat::follows_0_1_4(context) {
+        if revisions::follows_0_1_4(context) {
             math::remove(&self.db)?;
         } else if before == 0 {
             math::install_guarded(&self.db, self.guard.refusal())?;
@@ -303,7 +303,7 @@ impl Writer {
         // An upsert moves a sequence without writing a row with that id.
         if let Some(before) = &self.used_up_sequences {
             let after = count_used_up_sequences(&self.db)?;
-            if after > before.get() && !compat::follows_0_1_3(context) {
+            if after > before.get() && !revisions::follows_0_1_3(context) {
                 return Err(Error::invalid(format!("the row id {} would use up a sequence", i64::MAX)));
             }
             before.set(after);
@@ -313,7 +313,7 @@ impl Writer {
 
     fn check_time(&self, tables: &IndexedTime, context: &Context, written: &[Written]) -> Result<()> {
         let used = self.clock.used();
-        if compat::follows_0_1_3(context) {
+        if revisions::follows_0_1_3(context) {
             tables.check_by_function(&used)
         } else {
             tables.check(&self.db, &used, written)
@@ -392,9 +392,9 @@ impl Writer {
     }
 
     fn run_script(&self, script: &str, context: &Context) -> Result<()> {
-        if compat::follows_0_1_3(context) {
+        if revisions::follows_0_1_3(context) {
             self.change_schema(Scope::Schema, &[], script)?;
-        } else if compat::follows_0_1_4(context) {
+        } else if revisions::follows_0_1_4(context) {
             self.change_schema(Scope::Script, &[], &script::prepare(script))?;
         } else {
             let before = schema::statements(&self.db)?;
@@ -415,7 +415,7 @@ impl Writer {
         }
         self.execute(FLUSH_FULL_TEXT)?;
         // `ADD COLUMN` accepts an unknown function, so only the copy rejects it.
-        let copy = if compat::follows_0_1_4(context) {
+        let copy = if revisions::follows_0_1_4(context) {
             Connection::open_in_memory()
         } else {
             math::open_in_memory()

@@ -17,7 +17,6 @@ use super::serve::launch;
 use super::state::context::Context;
 use super::state::publisher::{Published, Publisher};
 use super::task::Task;
-use crate::compat::modes as implied;
 use crate::model::{Actor, ChosenModes, HealthRules, VoterFloor};
 use crate::ports::{ApplicationIntegration, Cluster, Host};
 use crate::promoter::{Promoter, StablePromoter};
@@ -38,9 +37,8 @@ pub struct Builder {
     pub(crate) collected: Option<Collected>,
     intervals: Intervals,
     reconciliation: bool,
-    is_reconcile_set_alone: bool,
     modes: ChosenModes,
-    fast_repair: Option<bool>,
+    fast_repair: bool,
     /// Whether `supervise` starts a new run for each term.
     pub(super) is_supervised: bool,
     clock: Clock,
@@ -89,9 +87,8 @@ impl Builder {
             collected: None,
             intervals: Intervals::default(),
             reconciliation: true,
-            is_reconcile_set_alone: false,
             modes: ChosenModes::default(),
-            fast_repair: None,
+            fast_repair: true,
             is_supervised: false,
             slots: Arc::default(),
             last_run: Arc::default(),
@@ -115,31 +112,28 @@ impl Builder {
     }
 
     /// Sets how often membership may be changed. Default: 10 s. Clamped between [`Intervals::MIN`] and
-    /// [`Intervals::MAX`]. Setting it disables [`Builder::fast_repair`] by default.
+    /// [`Intervals::MAX`].
     #[must_use]
     pub fn reconcile_interval(mut self, interval: Duration) -> Self {
         self.intervals.reconcile = interval;
-        self.is_reconcile_set_alone = true;
         self
     }
 
-    /// Sets all intervals and timeouts. A reconcile interval other than the default disables
-    /// [`Builder::fast_repair`] by default.
+    /// Sets all intervals and timeouts.
     #[must_use]
     pub fn intervals(mut self, intervals: Intervals) -> Self {
-        self.is_reconcile_set_alone = false;
         self.intervals = intervals;
         self
     }
 
-    /// Sets whether each step runs as soon as it is allowed, without waiting for the reconcile interval. Default: true,
-    /// unless that interval was set. `removal.swap` must be on.
+    /// Sets whether each step runs as soon as it is allowed, without waiting for the reconcile interval. Default: true.
+    /// `removal.swap` must be on.
     ///
     /// No step runs early while a voter has been silent for less than 2 s, or one update interval if that is longer. If
     /// [`Autopilot::safe_to_stop`] approved its stop, the voter gets one and a half reconcile intervals to restart.
     #[must_use]
     pub fn fast_repair(mut self, enabled: bool) -> Self {
-        self.fast_repair = Some(enabled);
+        self.fast_repair = enabled;
         self
     }
 
@@ -246,9 +240,7 @@ impl Builder {
             promoter: self.promoter.clone(),
             collected: self.collected.clone(),
             intervals: self.intervals.within_bounds(),
-            fast_repair: self
-                .fast_repair
-                .unwrap_or(implied::fast_repair(self.intervals.reconcile, self.is_reconcile_set_alone)),
+            fast_repair: self.fast_repair,
             modes: self.modes,
             slots: self.slots.clone(),
             faults: Faults::default(),

@@ -16,8 +16,8 @@ use super::state::readmission::Readmission;
 use super::state::submit::{Submitter, finish_joint_change};
 use crate::core::requests::{RequestSequence, Response};
 use crate::core::{
-    Evidence, Gathered, Inputs, Mode, Operation, Outcome, Published, Round, RoundBuffers, RoundEvent, Run,
-    Sequence, Trigger, UnresponsivePromoter,
+    Gathered, Inputs, Mode, Operation, Outcome, Published, Round, RoundBuffers, RoundEvent, Run, Sequence,
+    Trigger, UnresponsivePromoter,
 };
 use crate::model::{Actor, ClusterError, EventKind, Modes, PlannedStep};
 use crate::promoter::StablePromoter;
@@ -97,7 +97,7 @@ impl Task {
     fn with_latest<T>(&mut self, decide: impl FnOnce(&mut Run, Published<'_>) -> T) -> T {
         let cx = &mut self.cx;
         let (state, plan) = (cx.state(), cx.plan());
-        let round = cx.recent_rounds.newest_round().map(|it| (&it.record.inputs, &*it.evidence));
+        let round = cx.recent_rounds.newest_round().map(|it| &it.record.inputs);
         let latest = Published::new(cx.now(), &state, &plan, &cx.overrides, &cx.conditions);
         decide(&mut cx.run, latest.with_round(round))
     }
@@ -109,20 +109,20 @@ impl Task {
         mode: Mode,
         prepare: fn(&mut Inputs),
     ) -> Result<(), ClusterError> {
-        let (mut inputs, evidence) = self.fresh_inputs(mode).await?;
+        let mut inputs = self.fresh_inputs(mode).await?;
         prepare(&mut inputs);
-        let (inputs, round) = self.compute_round(inputs, &evidence).await;
-        self.publish(inputs, evidence, round);
+        let (inputs, round) = self.compute_round(inputs).await;
+        self.publish(inputs, round);
         Ok(())
     }
 
-    pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
+    pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
         let timeout = self.cx.external.intervals.query;
         self.ledger.catch_up(&mut self.cx, timeout).await?;
         self.gather_inputs(mode).await
     }
 
-    async fn gather_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
+    async fn gather_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
         self.cx.expire_overrides();
         let requested_at = self.cx.now();
         let Context { external, run, .. } = &mut self.cx;
@@ -133,27 +133,22 @@ impl Task {
         // Settles the changes whose outcome was unknown. Must precede the round, which counts completed changes.
         self.submitter.resolve(&mut self.cx, &gathered.view).await;
         let gathered = Gathered {
-            hand: self.cx.overrides.clone(),
+            overrides: self.cx.overrides.clone(),
             reconciliation_enabled: self.cx.shared.is_reconciliation_enabled(),
             ..gathered
         };
-        let (mut inputs, mut evidence) = self.cx.run.observe(requested_at, mode, gathered);
-        self.ledger.load_once(&mut self.cx, &mut inputs, &mut evidence).await;
-        Ok((inputs, Arc::new(evidence)))
+        let mut inputs = self.cx.run.observe(requested_at, mode, gathered);
+        self.ledger.load_once(&mut self.cx, &mut inputs).await;
+        Ok(inputs)
     }
 
     /// Runs a round. If the promoter fails or times out, the round runs without it.
-    pub(super) async fn compute_round(
-        &mut self,
-        inputs: Inputs,
-        evidence: &Arc<Evidence>,
-    ) -> (Inputs, Round) {
+    pub(super) async fn compute_round(&mut self, inputs: Inputs) -> (Inputs, Round) {
         let inputs = Arc::new(inputs);
-        let shared_evidence = Arc::clone(evidence);
         let shared_inputs = inputs.clone();
         let mut buffers = std::mem::take(&mut self.buffers);
         let result = self.promoter.call_and_record(&self.cx.external, move |promoter| {
-            Round::decide(&shared_inputs, &shared_evidence, promoter, &mut buffers)
+            Round::decide_in(&mut buffers, &shared_inputs, promoter)
         });
         match result.await {
             Ok(round) => (Arc::unwrap_or_clone(inputs), round),
@@ -163,17 +158,16 @@ impl Task {
                 let name = name.unwrap_or_else(|| String::from("unnamed"));
                 tracing::warn!(promoter = name, %error, "the promoter failed");
                 let mut inputs = Arc::unwrap_or_clone(inputs);
-                inputs.silent_promoter = Some(UnresponsivePromoter { name, fault: error.to_string() });
-                let round = Round::decide(&inputs, evidence, &StablePromoter, &mut RoundBuffers::default());
+                inputs.unresponsive_promoter = Some(UnresponsivePromoter { name, fault: error.to_string() });
+                let round = Round::decide(&inputs, &StablePromoter);
                 (inputs, round)
             }
         }
     }
 
-    fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) {
+    fn publish(&mut self, inputs: Inputs, mut round: Round) {
         let Context { run, overrides, .. } = &mut self.cx;
-        let (capacity, returned) =
-            run.conclude((&inputs, &evidence), &mut round, &self.promoter.requirements, overrides);
+        let (capacity, returned) = run.conclude(&inputs, &mut round, &self.promoter.requirements, overrides);
         for server in returned {
             tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
             self.cx.publish_overrides();
@@ -188,10 +182,9 @@ impl Task {
             tracing::info!(?health_rules, ?voter_floor, transfer_limit, fast_repair, "autopilot's modes");
         }
         let (step, settings) = (round.plan.step.clone(), self.promoter.settings.clone());
-        let member_findings = evidence.findings(&round.state);
+        let member_findings = inputs.evidence.findings(&round.state);
         // Reuse the allocations of an evicted record's history.
-        self.buffers.memory =
-            self.cx.recent_rounds.push(inputs, evidence, step, settings).unwrap_or_default();
+        self.buffers.history = self.cx.recent_rounds.push(inputs, step, settings).unwrap_or_default();
         self.cx.conditions.apply(&mut round.state);
         let mut findings = self.cx.conditions.findings(&round.state, &round.plan);
         findings.extend(member_findings);
@@ -208,16 +201,16 @@ impl Task {
         let deadline = Instant::now() + self.cx.run.first_round_wait();
         loop {
             self.ledger.catch_up(&mut self.cx, deadline.saturating_duration_since(Instant::now())).await?;
-            let (inputs, evidence) = self.gather_inputs(Mode::Watch).await?;
-            let (mut inputs, round) = self.compute_round(inputs, &evidence).await;
+            let inputs = self.gather_inputs(Mode::Watch).await?;
+            let (mut inputs, round) = self.compute_round(inputs).await;
             let complete =
                 self.cx.run.is_first_round_complete(&inputs.view, &round.state, self.ledger.is_caught_up());
             if complete || Instant::now() >= deadline {
-                self.publish(inputs, evidence, round);
+                self.publish(inputs, round);
                 self.cx.notify_application().await;
                 return Ok(());
             }
-            *self.cx.run.history_mut() = std::mem::take(inputs.history_mut());
+            self.cx.run.history = std::mem::take(&mut inputs.history);
             let pause = tokio::time::sleep(Run::FIRST_ROUND_PAUSE);
             let _ = tokio::time::timeout_at(deadline, pause).await;
         }

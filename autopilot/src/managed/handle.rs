@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use raft::{
-    Applied, BootstrapError, CallError, ProposeError, Raft, RaftBuilder, ReadError, Service, StartError,
-};
+use raft::{Applied, BootstrapError, ProposeError, Raft, RaftBuilder, ReadError, Service, StartError};
 use raft_types::{Configuration, Server, ServerAddress, ServerId};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, Span};
@@ -67,7 +64,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// A program that calls [`supervise`] can change to a `ManagedRaft` in a rolling upgrade, if the wrappers of its state
 /// machine keep their order. While the leader runs the old program, members restart and [`join`](Self::join) as usual,
-/// but `propose`, `health`, `stop` and every other call that needs the leader fail with [`CallError::Unsupported`]. So
+/// but `propose`, `health`, `stop` and every other call that needs the leader fail with `CallError::Unsupported`. So
 /// keep both ends of your own forwarding until the last server is upgraded.
 ///
 /// A `ManagedRaft` stores a ledger, at which a program without one stops. Such a program needs two
@@ -167,9 +164,7 @@ impl ManagedRaft {
             loop {
                 match self.joining.join(&self.raft, Vec::new(), founders.clone(), tags.clone()).await {
                     // The others may be the ones with the wrong credentials, and will need this founder.
-                    Err(ManagedError::NoLeader(CallError::Rejected { .. }))
-                        if founders.contains_key(self.raft.id()) =>
-                    {
+                    Err(ManagedError::Rejected { .. }) if founders.contains_key(self.raft.id()) => {
                         sleep(REJECTED_PAUSE).await;
                     }
                     result => return result,
@@ -219,8 +214,8 @@ impl ManagedRaft {
     /// is called on a member. With the code `other-cluster` if it has no data, and another
     /// [cluster name](super::ManagedBuilder::cluster_name) than the leader; with `fenced` if the cluster was recovered without it.
     /// [`ManagedError::Waiting`] if a running member has its id or address; the handle then keeps asking.
-    /// [`ManagedError::NoLeader`] if every server rejects this one, or if the leader takes no calls and this server
-    /// is no member.
+    /// [`ManagedError::Rejected`] if every server rejects this one. [`ManagedError::Unsupported`] if the leader takes no calls,
+    /// and this server is no member.
     pub async fn join(
         &self,
         addresses: impl IntoIterator<Item = impl Into<ServerAddress>>,
@@ -236,7 +231,7 @@ impl ManagedRaft {
     /// next server of a deploy stop. It needs a leader, like a read. Cancel safe.
     ///
     /// # Errors
-    /// [`ManagedError::NoLeader`] if the server has stopped, or its leader runs hashicorp/raft. [`ManagedError::Refused`] with
+    /// [`ManagedError::Stopped`], or [`ManagedError::Unsupported`] if the leader runs hashicorp/raft. [`ManagedError::Refused`] with
     /// the code `fenced` if the cluster was recovered without this server.
     pub async fn ready(&self) -> Result<(), ManagedError> {
         readiness::wait(&self.raft).await
@@ -262,7 +257,7 @@ impl ManagedRaft {
     /// See [`ProposeError`]. A retry may apply the command twice if [`ProposeError::may_be_applied`];
     /// [`raft::sessions`] prevent that: wrap the state machine in a `SessionStateMachine`, and use
     /// `Session::open_on_leader` and `SessionRequest::send_to_leader`.
-    pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, ProposeError> {
+    pub async fn propose(&self, command: impl Into<raft::Proposal>) -> Result<Applied, ProposeError> {
         match self.raft.propose_to_leader(command).await {
             Err(ProposeError::NotForwarded(error)) => {
                 Err(ProposeError::NotForwarded(self.joining.explain(&self.raft, error)))
@@ -301,6 +296,7 @@ impl ManagedRaft {
         let response = self.to_leader().send(&Request::Health, Some(HEALTH_TIMEOUT)).await;
         let mut health: ClusterHealth =
             response.map_err(|error| self.joining.explain(&self.raft, error))??;
+        super::state_keys::take(&mut health.state);
         health.age += asked_at.elapsed();
         Ok(health)
     }
@@ -325,9 +321,9 @@ impl ManagedRaft {
     /// [`ManagedError::Waiting`] says what has prevented the stop for 10 s. After any error the server keeps running.
     pub async fn stop(&self) -> Result<(), ManagedError> {
         if !self.raft.configuration().configuration.is_empty() {
-            let start_index = Some(self.raft.current_metrics().start_index);
+            let start_index = self.raft.current_metrics().start_index;
             match self.to_leader().repeat(&Request::Stop { start_index }).await {
-                Ok(()) | Err(ManagedError::NoLeader(CallError::Stopped)) => {}
+                Ok(()) | Err(ManagedError::Stopped) => {}
                 Err(_) if self.departure.approved.get().is_some() => {}
                 Err(error) => return Err(error),
             }

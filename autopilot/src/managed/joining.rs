@@ -227,21 +227,18 @@ impl Joining {
                 Err(error) => error,
             };
             match &error {
-                ManagedError::NoLeader(CallError::Unavailable { .. })
-                | ManagedError::OutcomeUnknown { .. } => {}
+                ManagedError::NoLeader { .. } | ManagedError::OutcomeUnknown { .. } => {}
                 // A member must be able to restart during a rolling upgrade.
                 ManagedError::Waiting { code, .. } if code == UNSUPPORTED && is_member(raft) => {
                     return Ok(as_member(false));
                 }
-                ManagedError::NoLeader(CallError::Unsupported { .. }) if is_member(raft) => {
-                    match raft.linearizable_read().await {
-                        Ok(_) | Err(ReadError::NotSpoken { .. }) if is_member(raft) => {
-                            return Ok(as_member(self.ledger.has_stored_tags(raft.id(), tags)));
-                        }
-                        Ok(_) | Err(ReadError::NotSpoken { .. }) => return Err(error),
-                        Err(_) => sleep(PAUSE_MAX).await,
+                ManagedError::Unsupported { .. } if is_member(raft) => match raft.linearizable_read().await {
+                    Ok(_) | Err(ReadError::NotSpoken { .. }) if is_member(raft) => {
+                        return Ok(as_member(self.ledger.has_stored_tags(raft.id(), tags)));
                     }
-                }
+                    Ok(_) | Err(ReadError::NotSpoken { .. }) => return Err(error),
+                    Err(_) => sleep(PAUSE_MAX).await,
+                },
                 _ => return Err(error),
             }
             tracing::info!(%error, "still waiting to join a cluster");

@@ -18,6 +18,7 @@ mod readiness;
 mod reports;
 mod requests;
 mod service;
+mod state_keys;
 
 pub use self::builder::ManagedBuilder;
 pub use self::error::ManagedError;

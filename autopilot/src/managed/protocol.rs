@@ -48,9 +48,8 @@ pub(super) enum Request {
     },
     Health,
     RemoveDeadServers,
-    /// Release 0.1.5 sends no start index.
     Stop {
-        start_index: Option<LogIndex>,
+        start_index: LogIndex,
     },
     Leave,
 }

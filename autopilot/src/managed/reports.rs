@@ -88,7 +88,7 @@ pub(super) async fn collect(
     }
 }
 
-/// The latest response of each member, with the start index of the process that gave it. `None` is from an earlier release.
+/// The latest response of each member, with the start index of the process that gave it. `None` is from a plain `Raft`.
 type Responses = BTreeMap<ServerId, (LogIndex, Option<Condition>)>;
 
 async fn poll(raft: &WeakRaft, reports: &watch::Sender<BTreeMap<ServerId, MemberReport>>) {

@@ -93,7 +93,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Unanswered {
-    /// It runs an earlier release, or is no `ManagedRaft`.
+    /// It is no `ManagedRaft`.
     #[error("{0}")]
     Unsupported(String),
     #[error("{0}")]

@@ -14,12 +14,12 @@ use super::protocol::{
     ClusterHealth, Departed, Failure, Joined, OTHER_CLUSTER, Question, Request, Tags, UNSUPPORTED,
 };
 use super::requests::ask;
-use super::{founding, readiness};
-use crate::compat::reasons;
+use super::{founding, readiness, state_keys};
+use crate::core::requests::{AddressHolder, StopAction, address_holder, has_no_successor};
 use crate::driver::{Autopilot, Supervisor};
 use crate::model::{
-    Actor, AddServerError, AddServerOutcome, ClusterError, LeaveResponse, NodeStatus, PruneError,
-    PruneReport, Reason, RequestError, ServerState, Tombstone,
+    Actor, AddServerError, AddServerOutcome, ClusterError, LeaveResponse, PruneError, PruneReport, Reason,
+    RequestError, Tombstone,
 };
 use crate::raft_application::{INCARNATION_MIN, SetTagsError};
 
@@ -212,17 +212,20 @@ impl Leader {
     }
 
     async fn add_server(&self, id: ServerId, address: ServerAddress) -> Result<AddServerOutcome, Error> {
-        // Autopilot would evict that member, which is too much for a mistyped address.
         let members = self.raft.configuration().configuration;
         if let Some(Server { id: holder, .. }) = members.server_at(&address).filter(|it| it.id != id) {
-            if matches!(self.raft.identify(holder.clone(), address.clone()).await, Ok(true)) {
-                let message = format!("the member {holder} responds at {address}; nothing was changed");
-                return Err(Error::refused(Reason::InvalidRequest.code(), message));
-            }
-            // One call without a response does not tell a failure from a pause.
-            if self.autopilot.state().server(holder).is_none_or(|it| it.node_status != NodeStatus::Failed) {
-                let message = format!("the member {holder} has the address {address}, and has not failed");
-                return Err(Error::waiting("still-answers", message, true));
+            let responds = matches!(self.raft.identify(holder.clone(), address.clone()).await, Ok(true));
+            match address_holder(&self.autopilot.state(), holder, responds) {
+                AddressHolder::Responds => {
+                    let message = format!("the member {holder} responds at {address}; nothing was changed");
+                    return Err(Error::refused(Reason::InvalidRequest.code(), message));
+                }
+                AddressHolder::MayHavePaused => {
+                    let message =
+                        format!("the member {holder} has the address {address}, and has not failed");
+                    return Err(Error::waiting("still-answers", message, true));
+                }
+                AddressHolder::HasFailed => {}
             }
         }
         Ok(self.autopilot.add_server(id, address).await?)
@@ -252,46 +255,34 @@ impl Leader {
         if state.is_empty() || state.term != self.raft.current_metrics().term {
             return Err(Error::Declined(Reason::NoState.to_string()));
         }
-        reasons::rewrite_state(&mut state);
+        state_keys::add(&mut state);
         let findings = findings.iter().cloned().chain(founding::finding(&self.raft, &self.own)).collect();
         Ok(ClusterHealth { age: self.autopilot.now().since(state.at), state, findings })
     }
 
     async fn remove_dead_servers(&self) -> Result<PruneReport, Error> {
-        let mut report =
-            self.autopilot.remove_dead_servers().await.map_err(|PruneError::Request(error)| error)?;
-        reasons::rewrite_report(&mut report);
-        Ok(report)
+        self.autopilot.remove_dead_servers().await.map_err(|PruneError::Request(error)| error.into())
     }
 
-    async fn stop(&self, server: &Peer, start_index: Option<LogIndex>) -> Result<(), Error> {
+    async fn stop(&self, server: &Peer, start_index: LogIndex) -> Result<(), Error> {
         self.check_address(server)?;
-        if self.has_no_successor(&server.id) {
-            // It resumes the cluster when it restarts.
+        let members = self.raft.configuration();
+        if members.committed && has_no_successor(&members.configuration, &self.autopilot.state(), &server.id)
+        {
             return Ok(());
         }
-        let incarnation = start_index.map(|index| INCARNATION_MIN.saturating_add(index.0));
+        let incarnation = Some(INCARNATION_MIN.saturating_add(start_index.0));
         let autopilot = Autopilot { incarnation, ..self.autopilot.clone() };
         let mut reasons = autopilot.safe_to_stop(server.id.clone()).await?.reasons;
-        if reasons == [Reason::IsLeader] {
-            return Err(self.hand_over().await);
+        match StopAction::after(reasons.iter().map(|it| it.code()), false) {
+            StopAction::Stop => Ok(()),
+            StopAction::TransferLeadership => Err(self.hand_over().await),
+            StopAction::MakeRoom | StopAction::Wait => {
+                reasons.retain(|reason| *reason != Reason::IsLeader);
+                let message = Vec::from_iter(reasons.iter().map(Reason::to_string)).join("; ");
+                Err(Error::waiting(reasons[0].code(), message, true))
+            }
         }
-        reasons.retain(|reason| *reason != Reason::IsLeader);
-        let Some(first) = reasons.first() else { return Ok(()) };
-        let message = Vec::from_iter(reasons.iter().map(Reason::to_string)).join("; ");
-        Err(Error::waiting(first.code(), message, true))
-    }
-
-    /// Whether this is the only voter, and no other member could take its place.
-    fn has_no_successor(&self, server: &ServerId) -> bool {
-        let (members, state) = (self.raft.configuration(), self.autopilot.state());
-        let cannot_vote =
-            |it: &ServerState| it.node_status == NodeStatus::Failed || it.is_permanent_nonvoter();
-        let is_no_successor = |it: &Server| {
-            !members.configuration.is_voter(&it.id) && state.server(&it.id).is_some_and(cannot_vote)
-        };
-        members.committed
-            && members.configuration.all_servers().all(|it| it.id == *server || is_no_successor(it))
     }
 
     /// Refuses a caller that only has the id of a member, such as a copy of its disk.

@@ -1,5 +1,7 @@
 //! Serde support for human-readable durations (`200ms`, `1m 30s`).
 
+#![allow(missing_docs, clippy::missing_errors_doc, reason = "serde calls these functions")]
+
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serializer, de::Error};

@@ -11,7 +11,6 @@ use super::{
     Action, Actor, CHANGES_REMEMBERED_MAX, CopyOnWrite, Metadata, Reason, ServerStats, Step, SuspensionCause,
     Tombstone, duration_text,
 };
-use crate::compat::codes;
 
 /// State carried from one round to the next, until autopilot stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -125,7 +124,9 @@ pub struct Performed<'a> {
 impl Performed<'_> {
     pub(crate) fn tombstone(&self, id: &ServerId) -> Tombstone {
         let Self { at, term, by, why, index, incarnation } = *self;
-        Tombstone { id: id.clone(), incarnation, by: by.clone(), why: codes::storable(why), at, term, index }
+        // A stored tombstone does not say whether the removal was forced.
+        let why = if *why == Reason::Forced { Reason::Requested } else { why.clone() };
+        Tombstone { id: id.clone(), incarnation, by: by.clone(), why, at, term, index }
     }
 }
 

@@ -31,17 +31,20 @@ pub type Links = BTreeMap<ServerId, BTreeMap<ServerId, Option<Duration>>>;
 /// A server's latency, and how it compares with the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct LatencyStats {
-    pub(crate) latency: Latency,
+#[non_exhaustive]
+pub struct LatencyStats {
+    /// Its own measurements.
+    pub latency: Latency,
     /// Its sync time plus its round trip to a quorum, which shows how slow the server itself is.
-    pub(crate) commit_time: Option<Duration>,
+    pub commit_time: Option<Duration>,
     /// For a voter: what a write would take if it led. Its own disk does not count if the others are a faster quorum.
-    pub(crate) write_time: Option<Duration>,
+    pub write_time: Option<Duration>,
     /// How many entries are in flight to it at the current write rate. It trails by this many even if it keeps up.
-    pub(crate) in_flight: u64,
+    pub in_flight: u64,
     /// How many members it cannot reach although another voter can; `None` if it has not reported its links.
-    pub(crate) unreachable: Option<u64>,
+    pub unreachable: Option<u64>,
     /// For how long it has been an outlier.
-    pub(crate) outlier_for: Option<Duration>,
-    pub(crate) outlier_cause: Option<String>,
+    pub outlier_for: Option<Duration>,
+    /// Why it is an outlier, with the measurements.
+    pub outlier_cause: Option<String>,
 }

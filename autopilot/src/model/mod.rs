@@ -6,7 +6,6 @@
 //! Read in this order: `config`, `cluster`, `server`, `health`, `reason`, `state`, `decision`, `overrides`, `report`,
 //! `history`, and `ledger`.
 
-#[doc(hidden)]
 pub mod duration_text;
 
 mod apply_lag;
@@ -22,6 +21,7 @@ mod finding;
 mod health;
 mod history;
 mod latency;
+mod latency_keys;
 mod ledger;
 mod member_report;
 #[cfg(feature = "tokio")]
@@ -49,10 +49,10 @@ pub use config::{
 };
 pub use copy_on_write::CopyOnWrite;
 pub use decision::{Action, DeadClass, Decision, Plan, PlannedStep, Step, Verdict};
-pub use finding::Finding;
+pub use finding::{Finding, Remedy};
 pub use health::{HealthReason, ServerHealth, Severity};
 pub use history::{History, Performed, Refusal, ServerHistory, Suspension};
-pub(crate) use latency::LatencyStats;
+pub use latency::LatencyStats;
 pub use latency::{Latency, Links};
 pub(crate) use ledger::{ExportInfo, StoredHistory};
 pub use ledger::{Ledger, LedgerError};

@@ -1,10 +1,11 @@
 //! Errors returned by requests to a running autopilot.
 
+use std::fmt;
+
 use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
 
 use super::{ClusterError, InvalidOverride, Reason, Tombstone};
-use crate::compat::codes;
 
 /// An error that any request can return.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -23,6 +24,9 @@ pub enum RequestError {
     /// The Raft engine failed. [`ClusterError::may_have_changed`] says whether a change may have been made.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// Autopilot has refused the request. Nothing was changed, and a retry fails until the reason is gone.
+    #[error("{message} [{}]", .reason.code())]
+    Refused { reason: Box<Reason>, message: String },
     /// The ledger is not loaded yet. Nothing was changed; retry after a delay. A request that only reads fails at once,
     /// and any other after three times `Intervals::change`.
     #[error("the autopilot ledger is not loaded yet, retry later: {why}")]
@@ -40,6 +44,10 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    pub(crate) fn refused(reason: &Reason, message: impl fmt::Display) -> Self {
+        Self::Refused { reason: Box::new(reason.clone()), message: message.to_string() }
+    }
+
     /// Returns the [reason code](Reason::code) of a refusal, or `None` if the request failed instead.
     #[must_use]
     pub fn code(&self) -> Option<&'static str> {
@@ -52,9 +60,8 @@ impl RequestError {
             Self::Cluster(ClusterError::ConfigurationMoved { .. }) => "overtaken",
             Self::Cluster(ClusterError::Invalid(_)) => "invalid-request",
             Self::Cluster(ClusterError::Unsupported { .. }) => "unsupported",
-            Self::Cluster(ClusterError::Refused { reason }) => {
-                codes::code_in(reason).unwrap_or("engine-refused")
-            }
+            Self::Cluster(ClusterError::Refused { .. }) => "engine-refused",
+            Self::Refused { reason, .. } => reason.code(),
             Self::Overloaded
             | Self::Stopped
             | Self::NotStored { .. }

@@ -13,10 +13,10 @@ use super::{
     BlockedBy, DomainTolerance, HealthReason, Latency, LatencyStats, MemoryEntries, Metadata, NodeStatus,
     NodeType, PromoterMemory, RaftState, Reason, ServerHealth, ServerStats, Severity,
 };
-use crate::compat::keys;
 
 /// The cluster state computed by one round. The default, empty and unhealthy, is the state of a stopped autopilot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct State {
     /// When it was computed.
     pub at: Time,
@@ -56,21 +56,24 @@ pub struct State {
     pub server_stabilization_time: Duration,
     /// The name of the promoter.
     pub promoter: String,
-    /// Cluster details from the promoter. Keys that begin with `autopilot.` are reserved.
-    #[serde(default, serialize_with = "keys::serialize_details")]
+    /// [`Config::min_quorum`](crate::Config::min_quorum), so that a status which a promoter derives from the state agrees with its
+    /// decisions.
+    #[serde(default)]
+    pub min_quorum: usize,
+    #[serde(default)]
+    pub(crate) voters_wanted: Option<usize>,
+    #[serde(default)]
+    pub(crate) replicas_differ: bool,
+    #[serde(skip)]
+    pub(crate) promoter_memory: MemoryEntries,
+    /// Cluster details from the promoter.
+    #[serde(default)]
     pub details: BTreeMap<String, String>,
     /// Every member of the configuration.
     pub servers: BTreeMap<ServerId, ServerState>,
 }
 
 impl State {
-    /// The key in [`State::details`] that shows [`State::voters_wanted`]. A promoter may set it in
-    /// `Promoter::state_details` instead of implementing `Promoter::voters_wanted`.
-    pub const VOTERS_WANTED: &str = keys::VOTERS_WANTED;
-    /// The key in [`State::details`] that holds `Config::min_quorum`, if that is not zero. A promoter that sets the
-    /// stable size reads it there, so that the status it reports agrees with its decisions.
-    pub const MIN_QUORUM: &str = "min-quorum";
-
     /// Returns whether the state is empty, because autopilot is stopped or has not observed the cluster yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -96,24 +99,20 @@ impl State {
     /// Returns what the promoter remembers as of this round.
     #[must_use]
     pub fn promoter_memory(&self) -> PromoterMemory {
-        PromoterMemory { now: self.at, entries: keys::read_promoter_memory(&self.details) }
-    }
-
-    pub(crate) fn set_promoter_memory(&mut self, entries: &MemoryEntries) {
-        keys::write_promoter_memory(entries, &mut self.details);
+        PromoterMemory { now: self.at, entries: self.promoter_memory.clone() }
     }
 
     /// Returns the number of voters with which the promoter will end, while it moves the votes to other servers.
     #[must_use]
-    pub fn voters_wanted(&self) -> Option<usize> {
-        keys::read_voters_wanted(&self.details)
+    pub const fn voters_wanted(&self) -> Option<usize> {
+        self.voters_wanted
     }
 
     /// Returns whether a member reports [distinct states](crate::health::MemberReport::distinct_states), so that the removal
     /// of a server may lose data.
     #[must_use]
-    pub fn replicas_differ(&self) -> bool {
-        self.details.contains_key(keys::REPLICAS_DIFFER)
+    pub const fn replicas_differ(&self) -> bool {
+        self.replicas_differ
     }
 
     /// The member with this id.
@@ -144,15 +143,15 @@ impl State {
     }
 }
 
-/// Leaves out what autopilot added. A detail that is not JSON counts as a string.
+/// A detail that is not JSON counts as a string.
 fn read_details<T: DeserializeOwned>(details: &BTreeMap<String, String>) -> Result<T, serde_json::Error> {
     let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| serde_json::Value::from(text));
-    let own = details.iter().filter(|(key, _)| !keys::is_reserved(key));
-    serde_json::from_value(own.map(|(key, text)| (key.clone(), value(text))).collect())
+    serde_json::from_value(details.iter().map(|(key, text)| (key.clone(), value(text))).collect())
 }
 
 /// One member of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ServerState {
     /// Its id in the Raft configuration.
     pub id: ServerId,
@@ -196,7 +195,13 @@ pub struct ServerState {
     /// Why it is not a voter yet; `None` for a voter. In the state that is passed to the promoter, it is set only if
     /// the promoter or an operator override bars the server from voting or leading, and is then set for voters too.
     pub blocked_by: Option<BlockedBy>,
-    /// Server details from the promoter, and the measurements behind [`ServerState::latency`].
+    /// Until when an autoscaler may terminate its machine, if that was listed.
+    #[serde(default)]
+    pub listed_until: Option<Time>,
+    /// Its latency, and how that compares with the others'.
+    #[serde(default)]
+    pub measured: LatencyStats,
+    /// Server details from the promoter.
     #[serde(default)]
     pub details: BTreeMap<String, String>,
 }
@@ -279,11 +284,6 @@ impl ServerState {
         })
     }
 
-    /// Returns until when an autoscaler may terminate its machine, if that was listed.
-    pub(crate) fn listed_until(&self) -> Option<Time> {
-        keys::read_listed_until(&self.details)
-    }
-
     /// Reads the promoter's details about this server, as [`details`](crate::promoter::details) wrote them.
     ///
     /// # Errors
@@ -300,25 +300,21 @@ impl ServerState {
 
     /// Returns its measured sync time and round trip.
     #[must_use]
-    pub fn latency(&self) -> Latency {
-        self.latency_stats().latency
+    pub const fn latency(&self) -> Latency {
+        self.measured.latency
     }
 
     /// Returns whether it is an outlier: a server that is much slower than most voters, or cannot reach a member that
     /// another voter reaches. Prefer other servers as voters and as the leader.
     #[must_use]
-    pub fn is_outlier(&self) -> bool {
-        self.latency_stats().outlier_for.is_some()
+    pub const fn is_outlier(&self) -> bool {
+        self.measured.outlier_for.is_some()
     }
 
     /// Returns why it is an outlier, with the measurements.
     #[must_use]
     pub fn outlier_cause(&self) -> Option<String> {
-        self.latency_stats().outlier_cause
-    }
-
-    fn latency_stats(&self) -> LatencyStats {
-        keys::read_latency(&self.details)
+        self.measured.outlier_cause.clone()
     }
 
     /// Returns how much longer it counts as joining, if it does.

@@ -178,19 +178,9 @@ pub trait Promoter: Send + Sync + 'static {
     /// an upgrade. Autopilot takes it as [`State::stable_size`], so that the temporary voters do not raise that, and
     /// publishes it as [`State::voters_wanted`]. `state` has the stable size and the memory of the previous round.
     ///
-    /// Default: the number that [`Promoter::state_details`] has set under [`State::VOTERS_WANTED`]. A wrapper that
-    /// leaves that entry as it is returns the result of the wrapped promoter.
+    /// Default: none.
     fn voters_wanted(&self, state: &State) -> Option<usize> {
-        let in_details = state.voters_wanted();
-        let Some(inner) = self.wrapped() else { return in_details };
-        let wanted = inner.voters_wanted(state);
-        if wanted == in_details {
-            return wanted;
-        }
-        // A wrapper that sets or drops the entry overrules the promoter that it wraps.
-        let in_inner_details =
-            State { details: inner.state_details(state), ..State::default() }.voters_wanted();
-        if in_details == in_inner_details { wanted } else { in_details }
+        self.wrapped()?.voters_wanted(state)
     }
 
     /// Updates the promoter's memory. Each round calls it once, before [`Promoter::changes`], which reads the result
@@ -244,8 +234,8 @@ pub struct PromoterInput<'a> {
     pub config: &'a Config,
     /// The cluster, with health, roles and node types filled in.
     pub state: &'a State,
-    /// The operator overrides; see [`PromoterInput::overrides`].
-    pub hand: &'a Overrides,
+    /// The operator overrides.
+    pub overrides: &'a Overrides,
 }
 
 impl<'a> PromoterInput<'a> {
@@ -300,7 +290,7 @@ impl<'a> PromoterInput<'a> {
     /// Returns the operator overrides. Autopilot enforces them whatever the promoter proposes.
     #[must_use]
     pub const fn overrides(&self) -> &'a Overrides {
-        self.hand
+        self.overrides
     }
 
     /// Returns what [`Promoter::remember`] has stored.

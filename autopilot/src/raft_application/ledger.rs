@@ -232,7 +232,7 @@ impl ReplicatedLedger {
         }
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let record = [&unix_ms.to_le_bytes()[..], &ledger.encode()].concat();
-        raft.propose_in_term(ledger.term(), record, Bytes::from_static(MARKER)).await?;
+        raft.propose(raft::Proposal::new(record).with_extensions(MARKER).in_term(ledger.term())).await?;
         Ok(())
     }
 
@@ -331,7 +331,7 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        raft::claim_ledger();
+        raft::internals::claim_ledger();
         let record = self.replica.record();
         let inner = self.inner.snapshot();
         Box::new(move |out| record.write_snapshot(out, inner))
@@ -345,7 +345,7 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
-        raft::claim_ledger();
+        raft::internals::claim_ledger();
         self.replica.is_header_known.store(true, Ordering::Relaxed);
         Some(self.replica.clone())
     }

@@ -7,6 +7,9 @@ use raft_types::ServerId;
 
 use super::settle::later_clock;
 use super::{Situation, voter_loss};
+use crate::Time;
+use crate::core::Inputs;
+use crate::core::control::clock::{shift_history, shift_overrides, shifted_memory};
 use crate::core::reconcile::removal;
 use crate::model::{NodeStatus, NodeType, ServerState};
 use crate::promoter::{Changes, Description, Promoter, PromoterInput, ProposedChange};
@@ -297,7 +300,7 @@ fn check_memory(promoter: &dyn Promoter, situation: &Situation) {
     let memory = |situation: &Situation| situation.ask(promoter, |input| input.memory());
     let original = memory(situation);
     if !original.values().is_empty() {
-        let shifted = memory(&situation.clone().with(|inputs| inputs.change_clock(later_clock(inputs.now))));
+        let shifted = memory(&situation.clone().with(|inputs| change_clock(inputs, later_clock(inputs.now))));
         let name = promoter.name();
         assert_eq!(
             original.values(),
@@ -305,6 +308,14 @@ fn check_memory(promoter: &dyn Promoter, situation: &Situation) {
             "promoter {name} remembers a time, which the next leader cannot interpret; use `PromoterMemory::age`"
         );
     }
+}
+
+/// Moves the inputs to another clock, on which the present is `now`.
+fn change_clock(inputs: &mut Inputs, now: Time) {
+    let before = std::mem::replace(&mut inputs.now, now);
+    shift_history(&mut inputs.history, before, now);
+    shift_overrides(&mut inputs.overrides, before, now);
+    inputs.evidence.promoter_memory = shifted_memory(&inputs.evidence.promoter_memory, before, now);
 }
 
 /// The public functions reach these parts only after thousands of situations.

@@ -43,7 +43,7 @@ impl Situation {
         for waits in 0..=WAITS_MAX {
             *rounds += 1;
             let mut round = self.round(promoter);
-            *self.inputs.history_mut() = round.take_history();
+            round.pass_on(&mut self.inputs);
             let Round { plan, state, next_wake, .. } = round;
             if let Some(fault) = plan.promoter_fault(&state) {
                 panic!("promoter {} is faulty: {fault}, in\n{}", state.promoter, summary(&state));
@@ -71,7 +71,7 @@ impl Situation {
     pub fn wait(&mut self, time: Duration) {
         self.inputs.now = self.inputs.now + time;
         let now = self.inputs.now;
-        self.inputs.history_mut().last_state_at = Some(now);
+        self.inputs.history.last_state_at = Some(now);
     }
 
     /// Makes this voter the leader of the next term. It has another clock, and knows only the ledger that its
@@ -85,17 +85,16 @@ impl Situation {
         let inputs = &mut self.inputs;
         let config = inputs.config.clone().unwrap_or_default();
         let stored =
-            Ledger::export(&round.state, round.history(), inputs.overrides(), &config, inputs.now).encode();
+            Ledger::new(&round.state, round.history.clone(), &inputs.overrides, &config, inputs.now).encode();
         inputs.now = later_clock(inputs.now);
-        *inputs.history_mut() = History::default();
+        inputs.history = History::default();
         inputs.term = Term(inputs.term.0 + 1);
         inputs.view.id = leader.into();
         inputs.view.leader = Some(leader.into());
         inputs.view.term = inputs.term;
-        let imported = Ledger::decode(&stored).and_then(|ledger| ledger.import(inputs, Duration::ZERO));
-        let inherited = imported.expect("the ledger is of this cluster");
-        inputs.history_mut().clone_from(inherited.history());
-        inputs.overrides_mut().clone_from(inherited.overrides());
+        let imported =
+            Ledger::decode(&stored).and_then(|it| it.take_over(inputs, Duration::ZERO, Duration::ZERO));
+        imported.expect("the ledger is of this cluster").apply_to(inputs);
     }
 
     /// Returns the ids of the voters, sorted.

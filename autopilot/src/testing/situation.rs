@@ -8,7 +8,7 @@ use raft_types::{Configuration, EntryId, LogIndex, Server, ServerId, Suffrage, T
 
 use crate::core::{Evidence, Inputs, KnownServers, Mode, Round};
 use crate::model::{
-    Actor, Capabilities, ClusterView, Config, History, KnownServer, MemberReport, NodeStatus,
+    Actor, Capabilities, ClusterView, Config, History, KnownServer, LatencyStats, MemberReport, NodeStatus,
     OverrideRequest, Overrides, ServerHistory, ServerStats, State,
 };
 use crate::promoter::{Promoter, PromoterInput};
@@ -25,7 +25,7 @@ pub struct Situation {
 const TERM: Term = Term(3);
 const LAST: EntryId = EntryId::new(3, 1_000);
 const HOUR: Duration = Duration::from_secs(3_600);
-/// The placeholder reason of drains and cordons. Tests of released programs can compare this text.
+/// The placeholder reason of drains and cordons.
 const OVERRIDE_REASON: &str = "told to";
 
 impl Situation {
@@ -59,11 +59,12 @@ impl Situation {
             next_reconcile: None,
             reconciliation_enabled: true,
             cool_downs: Vec::new(),
-            hand: Overrides::default(),
-            orders_unread: None,
+            overrides: Overrides::default(),
+            overrides_load_error: None,
             witnesses: BTreeMap::new(),
-            silent_promoter: None,
-            memory: History { first_state_at: Some(now - HOUR), ..History::default() },
+            unresponsive_promoter: None,
+            history: History { first_state_at: Some(now - HOUR), ..History::default() },
+            evidence: Evidence::default(),
         };
         Self { inputs }.voter(leader)
     }
@@ -110,7 +111,7 @@ impl Situation {
             stats_at: Some(since),
             ..ServerHistory::default()
         };
-        self.inputs.history_mut().servers.insert(id.clone(), history);
+        self.inputs.history.servers.insert(id.clone(), history);
         self.inputs.known.servers.insert(id.clone(), KnownServer::alive(id, address));
         self
     }
@@ -151,7 +152,7 @@ impl Situation {
         if let Some(stats) = self.inputs.view.stats.get_mut(&server) {
             stats.last_contact = Some(Duration::from_millis(10));
         }
-        if let Some(history) = self.inputs.history_mut().servers.get_mut(&server) {
+        if let Some(history) = self.inputs.history.servers.get_mut(&server) {
             history.healthy = true;
             history.since = now;
             history.credit = Duration::ZERO;
@@ -174,17 +175,23 @@ impl Situation {
     pub fn report(mut self, id: &str, report: MemberReport) -> Self {
         let id = ServerId::from(id);
         let now = self.inputs.now;
-        let mut evidence = Evidence::embedded_in(&self.inputs);
         let is_unready = report.not_ready.is_some() || report.low_disk_space.is_some();
-        if let Some(history) = self.inputs.history_mut().servers.get_mut(&id).filter(|_| is_unready) {
+        if let Some(history) = self.inputs.history.servers.get_mut(&id).filter(|_| is_unready) {
             history.healthy = false;
             history.since = now - Duration::from_secs(60);
         }
+        let evidence = &mut self.inputs.evidence;
         evidence.broken_links.retain(|(from, _)| *from != id);
         let failed = report.round_trips.iter().filter(|(_, time)| time.is_none());
         evidence.broken_links.extend(failed.map(|(to, _)| (id.clone(), to.clone())));
         evidence.reports.insert(id, report);
-        evidence.embed_in(&mut self.inputs);
+        self
+    }
+
+    /// Edits what the leader has measured of the server, for example to make it an outlier.
+    #[must_use]
+    pub fn measured(mut self, id: &str, change: impl FnOnce(&mut LatencyStats)) -> Self {
+        change(self.inputs.evidence.latencies.entry(id.into()).or_default());
         self
     }
 
@@ -192,7 +199,7 @@ impl Situation {
     #[must_use]
     pub fn healthy_for(mut self, id: &str, healthy_for: Duration) -> Self {
         let since = self.inputs.now - healthy_for;
-        if let Some(history) = self.inputs.history_mut().servers.get_mut(&ServerId::from(id)) {
+        if let Some(history) = self.inputs.history.servers.get_mut(&ServerId::from(id)) {
             history.since = since;
         }
         self
@@ -221,7 +228,7 @@ impl Situation {
     /// If the override is rejected.
     pub fn apply_override(&mut self, request: OverrideRequest) {
         let now = self.inputs.now;
-        let result = self.inputs.overrides_mut().apply(request, &Actor::named("somebody"), now);
+        let result = self.inputs.overrides.apply(request, &Actor::named("somebody"), now);
         result.expect("the override is valid");
     }
 
@@ -242,7 +249,7 @@ impl Situation {
     /// Runs the round.
     #[must_use]
     pub fn round(&self, promoter: &dyn Promoter) -> Round {
-        Round::run(&self.inputs, promoter)
+        Round::decide(&self.inputs, promoter)
     }
 
     /// Runs the round and returns its state.
@@ -253,7 +260,7 @@ impl Situation {
 
     /// Calls `inspect` with the input that the promoter would receive.
     pub fn ask<T>(&self, promoter: &dyn Promoter, inspect: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
-        let state = Round::promoter_view(&self.inputs, &Evidence::embedded_in(&self.inputs), promoter);
+        let state = Round::promoter_view(&self.inputs, promoter);
         let config = self.inputs.config.clone().unwrap_or_default();
         inspect(&self.inputs.promoter_input(&config, &state))
     }
@@ -265,7 +272,7 @@ impl Situation {
         if let Some(stats) = self.inputs.view.stats.get_mut(&id) {
             stats.last_contact = last_contact;
         }
-        if let Some(history) = self.inputs.history_mut().servers.get_mut(&id) {
+        if let Some(history) = self.inputs.history.servers.get_mut(&id) {
             history.healthy = false;
             history.since = now - Duration::from_secs(60);
         }

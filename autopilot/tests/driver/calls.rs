@@ -83,10 +83,10 @@ async fn witnesses_are_asked_only_if_required_and_about_suspects() {
         spy.application.status("n3", status);
         spy.application.witness("n3", testimony);
         spy.script.lock().reachability = Some(testimony);
-        let records = builder.start(TERM).await.records().await.unwrap();
+        let records = builder.start(TERM).await.recorded_rounds().await.unwrap();
         assert_eq!(spy.calls("witnesses"), vec!["witnesses n3"; asked]);
         let expected = ["n1", "n3"].map(|it| (id(it), testimony)).into_iter().take(1 + asked);
-        assert_eq!(records[0].inputs.witnesses, expected.collect());
+        assert_eq!(records[0].record.inputs.witnesses, expected.collect());
     }
 }
 
@@ -204,7 +204,7 @@ async fn round_has_the_name_and_settings_of_the_last_promoter_that_responded() {
     for name in ["second", "broken"] {
         spy.script.lock().promoter = Some(Arc::new(Named(name)));
         sleep_secs(3).await;
-        let settings = autopilot.rounds().await.unwrap().pop().unwrap().settings;
+        let settings = autopilot.recorded_rounds().await.unwrap().pop().unwrap().settings;
         assert_eq!((autopilot.state().promoter.as_str(), settings.as_deref()), ("second", Some("SECOND")));
     }
 }

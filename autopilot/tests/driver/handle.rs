@@ -94,15 +94,20 @@ async fn end_of_a_hold_is_stored_with_the_next_update() {
     assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
     application.know(KnownServer { incarnation: Some(2), ..alive("n3") });
     sleep_secs(5).await;
-    let stored = application.ledger().unwrap().import(&three_voters().inputs, SECOND).unwrap();
-    assert!(stored.overrides().is_empty());
+    let stored = application.ledger().unwrap().take_over(&three_voters().inputs, SECOND, SECOND).unwrap();
+    assert!(stored.overrides.is_empty());
 }
 
 /// Starts on three voters and a standby, with the ledger of this situation.
 async fn take_over(situation: &Situation, age: Duration) -> Autopilot {
     let ((_, application, builder), inputs) = (fakes(3, 1), &situation.inputs);
-    let ledger =
-        Ledger::export(&run(situation).state, &inputs.memory, &inputs.hand, &Config::default(), inputs.now);
+    let ledger = Ledger::new(
+        &run(situation).state,
+        inputs.history.clone(),
+        &inputs.overrides,
+        &Config::default(),
+        inputs.now,
+    );
     application.set_ledger(Some(StoredLedger { ledger: ledger.encode(), age, age_min: age }));
     builder.start(TERM).await
 }
@@ -130,7 +135,7 @@ async fn override_of_a_removed_server_ends_with_its_tombstone() {
     let (at, by, why) = (situation.inputs.now - SECOND, &Actor::REQUESTER, &Reason::Requested);
     let details = Performed { at, term: TERM, by, why, index: None, incarnation: None };
     for number in 0..History::TOMBSTONES_MAX {
-        situation.inputs.memory.removed(&id(&format!("gone{number}")), false, &details);
+        situation.inputs.history.removed(&id(&format!("gone{number}")), false, &details);
     }
     let autopilot = take_over(&situation, SECOND).await;
     autopilot.remove_server("n4").await.unwrap();

@@ -138,7 +138,7 @@ async fn on_demand_state_is_fresh_and_not_stored() {
     let (cluster, application, builder) = reference_fakes(1, 0);
     let autopilot = builder.start(TERM).await;
     let (before, notifications) = (autopilot.state(), application.states().len());
-    let records = autopilot.records().await.unwrap().len();
+    let records = autopilot.recorded_rounds().await.unwrap().len();
     sleep(Duration::from_millis(100)).await;
     cluster.edit(|view| view.configuration = Configuration::new(vec![Server::voter("n1", "moved:1")]));
     let state = autopilot.compute_state().await.unwrap();
@@ -146,12 +146,12 @@ async fn on_demand_state_is_fresh_and_not_stored() {
     assert!(state.at > before.at);
     assert!(Arc::ptr_eq(&before, &autopilot.state()), "the state must not be published");
     assert_eq!(application.states().len(), notifications, "the application must not be notified");
-    let after = autopilot.records().await.unwrap();
+    let after = autopilot.recorded_rounds().await.unwrap();
     assert_eq!(after.len(), records);
     sleep_secs(2).await;
-    let next = autopilot.records().await.unwrap().last().unwrap().inputs.clone();
+    let next = autopilot.recorded_rounds().await.unwrap().last().unwrap().record.inputs.clone();
     assert_eq!(
-        next.history().last_state_at,
+        next.history.last_state_at,
         Some(before.at),
         "the next iteration should follow the last regular one"
     );

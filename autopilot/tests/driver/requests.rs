@@ -1,7 +1,5 @@
 //! Membership changes that are requested from autopilot and carried out by the engine, and their audit log.
 
-use std::sync::Arc;
-
 use autopilot::error::{AddServerError, RemoveServerError};
 use autopilot::membership::{AddServerOutcome, DeadClass};
 use autopilot::{Cluster, ClusterError, Config, EventKind, LogIndex, NodeStatus, Reason};
@@ -106,11 +104,10 @@ async fn requests_are_audited_with_inputs_even_on_failure() {
     use EventKind::{Added, Failed, Removed, Transferred};
     assert_eq!(kinds, [(Added, "n4"), (Removed, "n4"), (Failed, "n3"), (Failed, "n5"), (Transferred, "n3")]);
     // Each event names the hash of its recorded inputs, and the configuration index on which it was decided.
-    let records = autopilot.records().await.unwrap();
+    let records = autopilot.recorded_rounds().await.unwrap();
     for event in &audit {
-        let has_hash =
-            |record: &Arc<autopilot::core::Record>| Some(record.inputs.hash_of_all()) == event.inputs;
-        let record = records.iter().find(|record| has_hash(record)).expect("a record with the event's hash");
+        let round = records.iter().find(|it| Some(it.inputs_hash()) == event.inputs);
+        let record = &round.expect("a record with the event's hash").record;
         assert_eq!(event.decided_on, Some(record.inputs.view.configuration_index), "{event:?}");
     }
     autopilot.stop().await;
@@ -141,7 +138,8 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
         let kinds: Vec<_> = audit.iter().map(|event| event.what).collect();
         assert_eq!(kinds, [EventKind::Failed, EventKind::Removed]);
         assert_eq!(audit[0].decided_on, audit[1].decided_on);
-        let history = autopilot.records().await.unwrap().last().unwrap().inputs.history().clone();
+        let history =
+            autopilot.recorded_rounds().await.unwrap().last().unwrap().record.inputs.history.clone();
         assert_eq!(
             history.removals.len(),
             1,

@@ -304,14 +304,14 @@ fn demotions_that_help_only_together_need_budget_for_all_and_share_the_cool_down
     };
     let five = just_died(just_died(stable(5, 0), "n4"), "n5");
     for (spent, expected) in [(3, demote("n4")), (4, None)] {
-        assert_eq!(step(&five.clone().with(|it| it.memory.removals = vec![it.now; spent])), expected);
+        assert_eq!(step(&five.clone().with(|it| it.history.removals = vec![it.now; spent])), expected);
     }
     let four = just_died(stable(4, 0), "n4");
-    let without_budget = four.clone().with(|it| it.memory.removals = vec![it.now; 5]);
+    let without_budget = four.clone().with(|it| it.history.removals = vec![it.now; 5]);
     assert_eq!(step(&without_budget), demote("n4"), "a fourth voter is surplus");
-    let four = four.with(|it| it.memory.voter_removed_at = Some(it.now - Duration::from_secs(6)));
+    let four = four.with(|it| it.history.voter_removed_at = Some(it.now - Duration::from_secs(6)));
     assert_eq!(step(&four), None);
-    let after_failover = four.with(|it| it.memory.first_state_at = Some(it.now - Duration::from_secs(5)));
+    let after_failover = four.with(|it| it.history.first_state_at = Some(it.now - Duration::from_secs(5)));
     assert_eq!(step(&after_failover), demote("n4"));
 }
 

@@ -1,11 +1,8 @@
 //! A machine that may hold the last copy of a write is never terminable.
 
-use std::time::Duration;
-
 use autopilot::StablePromoter;
 use autopilot::capacity::Capacity;
 use autopilot::health::MemberReport;
-use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::membership::Configuration;
 
 use super::Fleet;
@@ -77,19 +74,4 @@ async fn server_with_unique_writes_is_not_told_to_leave_and_is_remembered_if_it_
     assert!(!fleet.has("n3") && fleet.finding("unique-writes").starts_with("n3 "));
     fleet.autopilot.remove_server("n3").await.unwrap();
     assert_eq!([fleet.capacity(), fleet.finding("unique-writes")], ["size 3", ""]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn mark_outlasts_a_leader_that_drops_unknown_fields() {
-    let mut fleet = Fleet::start(3, 0, take(3)).await;
-    fleet.application.report("n2", naming(&["n3"]));
-    fleet.kill("n3", 4).await;
-    fleet.autopilot.stop().await;
-    fleet.application.report("n2", naming(&[]));
-    let text = String::from_utf8(fleet.application.ledger().unwrap().encode()).unwrap();
-    let json = text.split_once('\n').unwrap().1.replace("unique_writes", "unknown");
-    let ledger = serde_json::from_str::<Ledger>(&json).unwrap().encode();
-    fleet.application.set_ledger(Some(StoredLedger { ledger, age: Duration::ZERO, age_min: Duration::ZERO }));
-    fleet.fail_over().await;
-    assert!(fleet.finding("unique-writes").starts_with("n3 was reported"));
 }

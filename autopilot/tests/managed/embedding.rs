@@ -48,7 +48,7 @@ async fn join_fails_if_the_layer_is_rejected_but_waits_for_a_firewall() {
     let (mut machines, ports) = Machines::with_ports();
     let n2 = machines.start("n2").await;
     ports.fail_with("n1", || io::Error::new(io::ErrorKind::PermissionDenied, "401"));
-    assert!(matches!(n2.join(["n1"], &[]).await, Err(ManagedError::NoLeader(CallError::Rejected { .. }))));
+    assert!(matches!(n2.join(["n1"], &[]).await, Err(ManagedError::Rejected { .. })));
     if cfg!(unix) {
         ports.fail_with("n1", || io::Error::from_raw_os_error(1));
         sleep_secs(1).await;

@@ -56,9 +56,9 @@ async fn write_in_a_hung_batch_has_an_unknown_outcome() {
     let mut machines = Machines::default();
     let [n1, _n2, _n3] = machines.three().await;
     machines.delay("n1", Operation::Apply, Duration::MAX);
-    assert_eq!(
+    std::assert_matches!(
         timeout(Duration::from_secs(40), n1.propose("ping")).await,
-        Ok(Err(ProposeError::OutcomeUnknown))
+        Ok(Err(ProposeError::OutcomeUnknown { .. }))
     );
 }
 

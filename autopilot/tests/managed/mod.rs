@@ -197,7 +197,7 @@ async fn server_without_peers_stops_and_leaves() {
     machines.start("n1").await.stop().await.unwrap();
     let n1 = machines.start("n1").await;
     assert!(
-        matches!(n1.leave().await, Err(ManagedError::NoLeader(_))),
+        matches!(n1.leave().await, Err(ManagedError::NoLeader { .. } | ManagedError::Stopped)),
         "it may be a member that has lost its disk"
     );
     n1.bootstrap().await.unwrap();
@@ -314,7 +314,7 @@ async fn under_a_leader_without_the_handle_only_a_member_joins_and_no_ledger_rea
     n2.join(["n1"], &[]).await.unwrap();
     let new = machines.start("n3").await;
     for result in [new.join(["n2"], &[]).await, n2.stop().await] {
-        assert!(matches!(result, Err(ManagedError::NoLeader(CallError::Unsupported { .. }))), "{result:?}");
+        assert!(matches!(result, Err(ManagedError::Unsupported { .. })), "{result:?}");
     }
 
     // `Ping` would fail on a ledger. While n1 is down, nothing shows whether it has the state machine for one.

@@ -1,7 +1,7 @@
 //! What changes, states and histories derive from their fields.
 
-use autopilot::core::requests::Change;
 use autopilot::core::{CopyOnWrite, Evidence, Performed};
+use autopilot::internals::requests::Change;
 use autopilot::ledger::{AuditEntry, LedgerError};
 use autopilot::membership::{ConfigurationChange, DeadClass};
 use autopilot::overrides::Actor;
@@ -39,7 +39,7 @@ fn requested_and_automatic_removal_have_the_same_effect() {
 #[test]
 fn only_the_loss_of_an_unhealthy_voter_starts_the_cool_down() {
     let starts_cool_down = |step: Option<Step>, why: &Reason| {
-        let mut history = healthy(3, 1).failed("n3").inputs.memory;
+        let mut history = healthy(3, 1).failed("n3").inputs.history;
         let by = &Actor::AUTOPILOT;
         let details = Performed { at: at(1), term: TERM, by, why, index: None, incarnation: None };
         history.performed(&step.unwrap(), &details);
@@ -55,7 +55,7 @@ fn only_the_loss_of_an_unhealthy_voter_starts_the_cool_down() {
 fn grace_period_starts_when_the_application_reports_the_failure() {
     // It has been unhealthy for a minute.
     let mut cluster = healthy(3, 1).failed("n4");
-    cluster.inputs.memory.servers.get_mut(&id("n4")).unwrap().credit = secs(56);
+    cluster.inputs.history.servers.get_mut(&id("n4")).unwrap().credit = secs(56);
     let reason = decision(&run(&cluster), "n4", Action::Remove).reason;
     assert_eq!(reason, Reason::Grace { left: secs(6), required: secs(10) });
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use autopilot::core::may_evict;
-use autopilot::core::{Round, safe_to_stop};
+use autopilot::core::Round;
+use autopilot::internals::check_evictions;
+use autopilot::internals::safe_to_stop;
 use autopilot::overrides::{Actor, InvalidOverride, OverrideRequest};
 use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
@@ -14,7 +15,7 @@ use crate::support::rounds::{decision, healthy, run, step, three_voters};
 
 fn override_as_alice(situation: &mut Situation, request: OverrideRequest) {
     let inputs = &mut situation.inputs;
-    inputs.hand.apply(request, &Actor::named("alice"), inputs.now).expect("the override is valid");
+    inputs.overrides.apply(request, &Actor::named("alice"), inputs.now).expect("the override is valid");
 }
 
 #[test]
@@ -54,7 +55,7 @@ fn drained_server_is_demoted_and_not_promoted_again() {
     assert_eq!(decision(&round, "n2", Action::Promote).reason.code(), "drained");
     let done = |round: &Round| round.events.iter().filter(|event| event.what == EventKind::DrainDone).count();
     assert_eq!(done(&round), 1);
-    after.inputs.memory = round.memory;
+    after.inputs.history = round.history;
     assert_eq!(done(&run(&after)), 0, "the event should be emitted once");
 }
 
@@ -132,7 +133,7 @@ fn rate_limit_defers_steps() {
     let ago = |seconds: u64| situation.inputs.now - Duration::from_secs(seconds);
     let with = |changes: Vec<Time>| {
         let mut situation = situation.clone();
-        situation.inputs.memory.changes = changes;
+        situation.inputs.history.changes = changes;
         situation
     };
     assert!(step(&with(vec![ago(100), ago(61), ago(10)])).is_some());
@@ -148,7 +149,7 @@ fn rate_limit_defers_steps() {
 fn safe_to_stop_depends_on_remaining_servers() {
     let check = |situation: &Situation, server: &str| {
         let state = run(situation).state;
-        let response = safe_to_stop(&state, situation.inputs.overrides(), &id(server), situation.inputs.now);
+        let response = safe_to_stop(&state, &situation.inputs.overrides, &id(server), situation.inputs.now);
         let codes: Vec<_> = response.reasons.iter().map(Reason::code).collect();
         assert_eq!(response.safe, codes.is_empty());
         (codes, response.failure_tolerance)
@@ -164,7 +165,7 @@ fn safe_to_stop_depends_on_remaining_servers() {
     assert_eq!(check(&busy, "n2").0, ["change-in-progress"]);
     assert_eq!(check(&busy, "n9").0, ["change-in-progress"], "the change may be removing it");
     let leaving = three_voters().with(|inputs| {
-        inputs.hand.leaving.insert(id("n3"), inputs.now + Duration::from_secs(1));
+        inputs.overrides.leaving.insert(id("n3"), inputs.now + Duration::from_secs(1));
     });
     assert_eq!(check(&leaving, "n2").0, ["quorum-after", "stop-hold"], "n3 has a stop approval");
     let empty = safe_to_stop(&autopilot::State::default(), &Overrides::default(), &id("n2"), Time::ZERO);
@@ -177,20 +178,20 @@ fn stop_is_refused_when_approval_table_is_full() {
     let mut situation = three_voters();
     let until = situation.inputs.now + Duration::from_secs(30);
     for number in 0..Overrides::OVERRIDES_MAX {
-        situation.inputs.hand.leaving.insert(id(&format!("gone{number}")), until);
+        situation.inputs.overrides.leaving.insert(id(&format!("gone{number}")), until);
     }
     let state = run(&situation).state;
     let check =
         |overrides: &Overrides, server| safe_to_stop(&state, overrides, &id(server), situation.inputs.now);
-    let refused = check(situation.inputs.overrides(), "n2");
+    let refused = check(&situation.inputs.overrides, "n2");
     assert_eq!(refused.reasons, [Reason::TooManyLeaving { leaving: Overrides::OVERRIDES_MAX }]);
-    let mut with_capacity = situation.inputs.overrides().clone();
+    let mut with_capacity = situation.inputs.overrides.clone();
     with_capacity.leaving.remove(&id("gone7"));
     assert!(check(&with_capacity, "n2").safe);
     with_capacity.leaving.insert(id("n2"), until);
     assert!(check(&with_capacity, "n2").safe, "n2 is already recorded");
     let expiry = Time::ZERO + until.since(Time::ZERO);
-    let after_expiry = safe_to_stop(&state, situation.inputs.overrides(), &id("n2"), expiry);
+    let after_expiry = safe_to_stop(&state, &situation.inputs.overrides, &id("n2"), expiry);
     assert!(after_expiry.safe, "the approvals should have expired");
 }
 
@@ -199,7 +200,7 @@ fn stop_is_refused_when_approval_table_is_full() {
 fn steps_do_not_rely_on_stopping_servers() {
     let leaving = |situation: Situation, server: &str| {
         situation.with(|inputs| {
-            inputs.hand.leaving.insert(id(server), inputs.now + Duration::from_secs(30));
+            inputs.overrides.leaving.insert(id(server), inputs.now + Duration::from_secs(30));
         })
     };
     let drained = leaving(three_voters().drained("n3"), "n2");
@@ -237,7 +238,7 @@ fn steps_do_not_rely_on_stopping_servers() {
 fn evictions_are_checked_cumulatively() {
     let seven = healthy(7, 0).failed("n6").failed("n7");
     let evicted = ["n3", "n4", "n5"].map(id);
-    let (server, reason) = may_evict(&seven.inputs, &run(&seven).state, &evicted, false).unwrap_err();
+    let (server, reason) = check_evictions(&seven.inputs, &run(&seven).state, &evicted, false).unwrap_err();
     assert_eq!((server, reason.code()), (id("n5"), "quorum-after"));
 }
 

@@ -45,9 +45,10 @@ async fn drain_is_executed_audited_and_lifted() {
     assert_eq!((demoted.decided_on, demoted.term), (Some(autopilot::LogIndex(1)), TERM));
     assert!(demoted.index > demoted.decided_on);
     assert_eq!(demoted.reason, Reason::Drained { by: Actor::named("alice"), why: "new disk".into() });
-    let records = autopilot.records().await.unwrap();
+    let records = autopilot.recorded_rounds().await.unwrap();
     let hash = demoted.inputs.expect("the event has an input hash");
-    let found: Vec<_> = records.iter().filter(|record| record.inputs.hash_of_all() == hash).collect();
+    let found: Vec<_> =
+        records.iter().map(|it| &it.record).filter(|record| record.inputs.hash_of_all() == hash).collect();
     assert_eq!(found.len(), 1, "exactly one record should have the hash");
     assert_eq!(found[0].step.as_ref().unwrap().step, Step::Demote { id: id("n3") });
     let sequences: Vec<_> = application.events().iter().map(|event| event.sequence).collect();

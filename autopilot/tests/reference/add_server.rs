@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use autopilot::core::{AddPlan, AddRefusal, plan_add};
+use autopilot::internals::{AddPlan, AddRefusal, plan_add};
 use autopilot::membership::Configuration;
 use serde_json::Value;
 

@@ -185,7 +185,7 @@ fn promoter_inputs(case: &Value) -> Inputs {
     let mut inputs = Situation::new("the leader").inputs;
     inputs.now = time(&case["now"]);
     inputs.config = Some(config(&case["config"]));
-    inputs.memory.first_state_at = Some(time(&case["first_state_time"]));
+    inputs.history.first_state_at = Some(time(&case["first_state_time"]));
     let mut members = inputs.view.configuration.servers().to_vec();
     for (id, recorded) in case["servers"].as_object().unwrap() {
         let suffrage = match raft_state(&recorded["state"]) {
@@ -206,7 +206,7 @@ fn promoter_inputs(case: &Value) -> Inputs {
         inputs.view.stats.insert(id.clone(), stats);
         let history =
             ServerHistory { healthy, since: time(&recorded["stable_since"]), ..ServerHistory::default() };
-        inputs.memory.servers.insert(id, history);
+        inputs.history.servers.insert(id, history);
     }
     inputs.view.configuration = autopilot::membership::Configuration::new(members);
     inputs
@@ -218,13 +218,13 @@ fn stable_promoter_matches_reference_after_probation() {
         let name = text(&case["case"]);
         let inputs = promoter_inputs(case);
         let (config, now) = (config(&case["config"]), inputs.now);
-        let state = Round::run(&inputs, &StablePromoter).state;
+        let state = Round::decide(&inputs, &StablePromoter).state;
         for (id, recorded) in case["servers"].as_object().unwrap() {
             let Some(actual) = state.server(&id.as_str().into()) else { continue };
             assert_eq!(actual.health.healthy, recorded["healthy"].as_bool().unwrap(), "{name}: {id}");
             assert_eq!(actual.health.stable_since, time(&recorded["stable_since"]), "{name}: {id}");
         }
-        let input = PromoterInput { now, config: &config, state: &state, hand: &Overrides::default() };
+        let input = PromoterInput { now, config: &config, state: &state, overrides: &Overrides::default() };
         let changes = StablePromoter.changes(&input);
         assert!(changes.demotions.is_empty() && changes.leader.is_none());
         let promoted: Vec<_> = changes.promotions.iter().map(|change| change.server.as_str()).collect();

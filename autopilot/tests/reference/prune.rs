@@ -77,7 +77,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs.view.configuration = Configuration::new(members(&case["raft_config"]));
     inputs.known = std::iter::empty().collect();
     inputs.view.stats.clear();
-    inputs.memory.servers.clear();
+    inputs.history.servers.clear();
     for member in inputs.view.configuration.servers() {
         let alive = status(case, &member.id) == Some(NodeStatus::Alive);
         let stats = autopilot::health::ServerStats {
@@ -112,7 +112,7 @@ fn prune_until_done(case: &Value, inputs: &mut Inputs, promoter: &mut ScriptedPr
     let fails = texts(&case["fail_remove"]);
     let mut tried = Vec::new();
     loop {
-        let round = Round::run(inputs, promoter);
+        let round = Round::decide(inputs, promoter);
         let Some(planned) = round.plan.step.clone() else {
             let configuration = inputs.view.configuration.clone();
             return Outcome { tried, last: round.plan, configuration };
@@ -178,7 +178,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     let mut inputs = inputs(case);
     let mut promoter = scripted_promoter(case);
     let cleanup_disabled = case["config"]["cleanup_dead_servers"] == false;
-    let first = Round::run(&inputs, &promoter);
+    let first = Round::decide(&inputs, &promoter);
     let mut rules = BTreeSet::new();
     check_classes(name, case, &promoter.dead.lock().unwrap(), &mut rules);
     if inputs.config.is_none() || !inputs.reconciliation_enabled || cleanup_disabled {

@@ -35,7 +35,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs.reconciliation_enabled = case["reconciliation_enabled"].as_bool().unwrap();
     let leader = text(&state["leader"]);
     let mut members = Vec::new();
-    inputs.memory = History { first_state_at: inputs.memory.first_state_at, ..History::default() };
+    inputs.history = History { first_state_at: inputs.history.first_state_at, ..History::default() };
     inputs.known = std::iter::empty().collect();
     inputs.view.stats.clear();
     for (id, recorded) in servers {
@@ -58,7 +58,7 @@ fn inputs(case: &Value) -> Inputs {
         let since = time(&recorded["stable_since"]);
         let stats_at = Some(inputs.now);
         let history = ServerHistory { healthy, since, stats, stats_at, ..ServerHistory::default() };
-        inputs.memory.servers.insert(id, history);
+        inputs.history.servers.insert(id, history);
     }
     inputs.view.configuration = Configuration::new(members);
     inputs.view.leader = (!leader.is_empty()).then(|| leader.into());
@@ -112,7 +112,7 @@ fn change_order_matches_reference() {
 fn check(case: &Value) -> BTreeSet<&'static str> {
     let name = text(&case["case"]);
     let inputs = inputs(case);
-    let round = Round::run(&inputs, &promoter(case));
+    let round = Round::decide(&inputs, &promoter(case));
     let calls = case["expected"]["calls"].as_array().into_iter().flatten();
     let calls: Vec<Call> = calls
         .map(|call| {

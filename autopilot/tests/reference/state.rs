@@ -54,8 +54,8 @@ fn inputs(step: &Value, history: History) -> Inputs {
     inputs.mode = Mode::Watch;
     // The reference never expires stats.
     inputs.stats_age_max = Duration::from_secs(u64::from(u32::MAX));
-    inputs.memory = history;
-    inputs.memory.first_state_at = Some(time(&step["first_state_time"]));
+    inputs.history = history;
+    inputs.history.first_state_at = Some(time(&step["first_state_time"]));
     let view = &mut inputs.view;
     let leader = text(&step["leader_id"]);
     view.leader = (!leader.is_empty()).then(|| leader.into());
@@ -96,11 +96,11 @@ fn state_matches_documented_reference_behaviour() {
         for (number, step) in case["chain"].as_array().unwrap().iter().enumerate() {
             let name = format!("{} step {number}", text(&case["case"]));
             update_node_types(step, &mut types);
-            let round = Round::run(&inputs(step, history), &FixedNodeTypes(types.clone()));
+            let round = Round::decide(&inputs(step, history), &FixedNodeTypes(types.clone()));
             corrected.advance(&name, step, &mut rules);
             check_servers(&name, step, &round.state, &corrected, &mut rules);
             check_summary(&name, step, &round.state, &corrected, &mut rules);
-            history = round.memory;
+            history = round.history;
         }
         rules
     });

@@ -65,7 +65,7 @@ fn short_outage_does_not_cause_removal() {
         reference_cluster().nonvoter("n4").failed("n3").stale("n4").with(|inputs| {
             let now = inputs.now;
             for server in ["n3", "n4"] {
-                let history = inputs.memory.servers.get_mut(&server.into()).unwrap();
+                let history = inputs.history.servers.get_mut(&server.into()).unwrap();
                 history.since = now - Duration::from_secs(seconds);
             }
         })
@@ -159,7 +159,7 @@ fn leader_is_never_removed() {
 fn a08_responsive_server_stays_unless_left_or_requested() {
     let long_unhealthy = |situation: Situation| {
         situation.with(|inputs| {
-            let history = inputs.memory.servers.get_mut(&id("n3")).expect("a member");
+            let history = inputs.history.servers.get_mut(&id("n3")).expect("a member");
             history.healthy = false;
             history.since = inputs.now - Duration::from_secs(600);
         })

@@ -52,7 +52,7 @@ fn every_health_rule_has_its_code() {
         }),
         ("no-stats", |inputs| {
             inputs.view.stats.clear();
-            inputs.memory.servers.clear();
+            inputs.history.servers.clear();
         }),
         ("no-contact", |inputs| inputs.view.stats.get_mut(&"n2".into()).unwrap().last_contact = None),
         ("last-contact", |inputs| {
@@ -69,7 +69,7 @@ fn every_health_rule_has_its_code() {
     let covered: Vec<_> = cases
         .iter()
         .map(|(code, _)| *code)
-        .chain(["recent-misses", "stalled", "unreachable", "not-ready", "low-disk-space"])
+        .chain(["recent-misses", "stalled", "unreachable", "not-ready", "low-disk-space", "stopping"])
         .collect();
     assert_eq!(covered, HealthReason::CODES);
 }
@@ -154,7 +154,7 @@ fn reasons_and_rounds_round_trip_through_json() {
     let situation = reference_cluster().nonvoter("n4").failed("n2").stale("n3");
     let text = serde_json::to_string(&situation.inputs).unwrap();
     let parsed: autopilot::core::Inputs = serde_json::from_str(&text).unwrap();
-    assert_eq!(Round::run(&parsed, &StablePromoter), run(&situation));
+    assert_eq!(Round::decide(&parsed, &StablePromoter), run(&situation));
     let round = run(&situation);
     let text = serde_json::to_string(&round).unwrap();
     assert_eq!(serde_json::from_str::<Round>(&text).unwrap(), round);
@@ -171,7 +171,7 @@ fn stable_since_resets_on_health_change() {
         });
         let round = run(&situation);
         since.push(round.state.servers[&id("n4")].health.stable_since);
-        situation.inputs.memory = round.memory;
+        situation.inputs.history = round.history;
     }
     let now = situation.inputs.now;
     let ago = |seconds| now - Duration::from_secs(seconds);
@@ -185,7 +185,7 @@ fn server_without_fresh_stats_becomes_unhealthy() {
         reference_cluster().nonvoter("n4").with(|inputs| {
             inputs.view.stats.remove(&"n4".into());
             let now = inputs.now;
-            let history = inputs.memory.servers.get_mut(&"n4".into()).unwrap();
+            let history = inputs.history.servers.get_mut(&"n4".into()).unwrap();
             history.stats_at = Some(now - Duration::from_secs(seconds));
         })
     };
@@ -198,7 +198,7 @@ fn server_without_fresh_stats_becomes_unhealthy() {
 fn missing_stats_report_only_no_stats() {
     let silent = Situation::new("n1").voter("n2").voter("n3").with(|inputs| {
         inputs.view.stats.remove(&id("n2"));
-        let history = inputs.memory.servers.get_mut(&id("n2")).unwrap();
+        let history = inputs.history.servers.get_mut(&id("n2")).unwrap();
         history.healthy = false;
         history.samples = 0b111;
     });

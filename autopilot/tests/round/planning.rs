@@ -52,7 +52,11 @@ fn failed_step_backs_off_while_others_proceed() {
     let failed = step(&situation).unwrap();
     let situation = situation.with(|inputs| {
         let until = inputs.now + Duration::from_secs(5);
-        inputs.cool_downs = vec![autopilot::core::CoolDown { step: failed, until, error: "disk".into() }];
+        inputs.cool_downs = vec![autopilot::core::CoolDown {
+            step: failed,
+            until,
+            cause: autopilot::core::CoolDownCause::Failed("disk".into()),
+        }];
     });
     assert!(matches!(step(&situation), Some(Step::Promote { id, .. }) if id == ServerId::from("n5")));
     assert_eq!(decision(&run(&situation), "n4", Action::Promote).reason.code(), "cool-down");
@@ -62,13 +66,13 @@ fn failed_step_backs_off_while_others_proceed() {
 
 #[test]
 fn add_to_voterless_configuration_is_allowed() {
-    let plan = autopilot::core::plan_add(
+    let plan = autopilot::internals::plan_add(
         &autopilot::membership::Configuration::default(),
         None,
         &id("n1"),
         &"a:1".into(),
     );
-    let expected = autopilot::core::AddPlan::Change { removals: vec![], as_voter: false, member: false };
+    let expected = autopilot::internals::AddPlan::Change { removals: vec![], as_voter: false, member: false };
     assert_eq!(plan, Ok(expected));
 }
 
@@ -82,17 +86,18 @@ fn plan_has_one_step_and_configuration_index() {
 // hashicorp/raft-autopilot skips probation for all servers after an election.
 #[test]
 fn new_leader_skips_probation_only_for_voters() {
-    let situation =
-        reference_cluster().nonvoter("n4").with(|inputs| inputs.memory = autopilot::core::History::default());
+    let situation = reference_cluster()
+        .nonvoter("n4")
+        .with(|inputs| inputs.history = autopilot::core::History::default());
     let first = run(&situation);
     let now = situation.inputs.now;
     assert!(first.state.servers[&id("n2")].is_stable(now));
     assert!(!first.state.servers[&id("n4")].is_stable(now));
     assert_eq!(first.plan.step, None);
     let later = |seconds: u64| {
-        let memory = first.memory.clone();
+        let memory = first.history.clone();
         situation.clone().with(|inputs| {
-            inputs.memory = memory;
+            inputs.history = memory;
             inputs.now = inputs.now + Duration::from_secs(seconds);
         })
     };
@@ -123,10 +128,10 @@ fn reused_buffers_do_not_affect_results() {
     let mut buffers = RoundBuffers::default();
     for (before, after) in rounds.iter().flat_map(|before| rounds.iter().map(move |after| (before, after))) {
         for situation in [before, after] {
-            let round = Round::run_with(&situation.inputs, &StablePromoter, &mut buffers);
+            let round = Round::decide_in(&mut buffers, &situation.inputs, &StablePromoter);
             assert_eq!(round, run(situation));
             buffers.state = round.state;
-            buffers.memory = round.memory;
+            buffers.history = round.history;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! When a server may be removed, evicted or stopped.
 
-use autopilot::core::{Departure, Evidence, make_room, may_evict, safe_to_stop};
+use autopilot::core::Evidence;
+use autopilot::internals::{check_evictions, safe_to_stop};
 use autopilot::testing::Situation;
 use autopilot::{NodeStatus, Reason};
 
@@ -18,7 +19,7 @@ fn hold_protects_a_nonvoter_until_it_has_left() {
 #[test]
 fn limits_spare_only_a_dead_voter_that_is_replaced_or_surplus() {
     let spent =
-        |it: Situation| it.config(|it| it.min_quorum = 2).with(|it| it.memory.removals = vec![NOW; 5]);
+        |it: Situation| it.config(|it| it.min_quorum = 2).with(|it| it.history.removals = vec![NOW; 5]);
     decides(&spent(stable(3, 0).failed("n3")), &scripted(), "remove n3 removal-budget");
     decides(
         &spent(stable(4, 1).failed("n4").failed("n5")),
@@ -30,7 +31,7 @@ fn limits_spare_only_a_dead_voter_that_is_replaced_or_surplus() {
     let replaced = || stable(3, 0).voter("n4").failed("n3");
     decides(&replaced().config(|it| it.min_quorum = 4), &scripted(), "remove n3 failed");
     decides(
-        &healthy(4, 0).with(|it| it.memory.changes = vec![NOW; 30]),
+        &healthy(4, 0).with(|it| it.history.changes = vec![NOW; 30]),
         &scripted().demote("n4").require_voters(3),
         "demote n4 rate-limit",
     );
@@ -45,26 +46,14 @@ fn member_is_replaced_once_its_vote_or_its_place_is_taken() {
 #[test]
 fn min_quorum_does_not_prevent_the_eviction_of_a_nonvoter() {
     let cluster = healthy(3, 1).config(|it| it.min_quorum = 3);
-    let evict = |server| may_evict(&cluster.inputs, &run(&cluster).state, &[id(server)], false);
+    let evict = |server| check_evictions(&cluster.inputs, &run(&cluster).state, &[id(server)], false);
     assert_eq!(evict("n3"), Err((id("n3"), Reason::MinQuorum { voters: 2, min_quorum: 3 })));
     assert_eq!(evict("n4"), Ok(()));
 }
 
 #[test]
 fn unready_voter_counts_only_for_the_stop_of_an_unhealthy_one() {
-    let is_safe = |it: Situation| safe_to_stop(&run(&it).state, it.inputs.overrides(), &id("n3"), NOW).safe;
+    let is_safe = |it: Situation| safe_to_stop(&run(&it).state, &it.inputs.overrides, &id("n3"), NOW).safe;
     assert!(!is_safe(healthy(3, 0).unready("n2")));
     assert!(is_safe(healthy(3, 0).unready("n2").unready("n3")));
-}
-
-#[test]
-fn only_an_eligible_standby_replaces_a_leaving_voter() {
-    let reason = |rule| {
-        let cluster = healthy(3, 1).meta("n4", "rule", rule);
-        let state = cluster.state(&scripted().promote("n4"));
-        make_room(&cluster.inputs, &Evidence::default(), &state, &id("n3"), Departure::Removal)
-            .map(|it| it.reason)
-    };
-    assert_eq!(reason(""), Some(Reason::Replaces { server: id("n3"), why: "it is leaving".into() }));
-    assert_eq!(reason("no-vote"), None);
 }

@@ -1,6 +1,7 @@
 //! What operators read: explanations, findings and events.
 
-use autopilot::core::{Conditions, Evidence, Mode, Round, UnresponsivePromoter, explain};
+use autopilot::core::{Evidence, Mode, Round, UnresponsivePromoter};
+use autopilot::internals::{Conditions, explain};
 use autopilot::overrides::Actor;
 use autopilot::plan::{Fact, Topic};
 use autopilot::testing::Situation;
@@ -74,7 +75,7 @@ fn verdict_of_the_promoter_explains_a_nonvoter_before_its_health() {
     assert_eq!(code(healthy(3, 1).meta("n4", "rule", "barred")), "never-votes");
     assert_eq!(code(healthy(3, 1).meta("n4", "rule", "no-vote")), "ineligible");
     let silent = UnresponsivePromoter { name: "scripted".into(), fault: "timeout".into() };
-    assert_eq!(code(healthy(3, 1).with(|it| it.silent_promoter = Some(silent))), "promoter-fault");
+    assert_eq!(code(healthy(3, 1).with(|it| it.unresponsive_promoter = Some(silent))), "promoter-fault");
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn removal_of_another_server_does_not_stand_for_a_demotion() {
 
 #[test]
 fn flapping_standby_is_promoted_to_restore_a_second_copy() {
-    let alone = |size| stable(1, 1).flapping("n2").with(|it| it.memory.stable_size = Some(size));
+    let alone = |size| stable(1, 1).flapping("n2").with(|it| it.history.stable_size = Some(size));
     assert_eq!([1, 3].map(|size| step(&alone(size))), [None, promote("n2")]);
 }
 

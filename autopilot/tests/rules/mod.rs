@@ -8,7 +8,6 @@ mod probe;
 mod proposals;
 mod update;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use autopilot::core::ServerHistory;
@@ -21,6 +20,7 @@ use autopilot::{
 };
 
 use crate::support::id;
+use crate::support::rounds::with_latency;
 
 /// The time of a new [`Situation`].
 const NOW: Time = Time::from_millis(7_200_000);
@@ -37,7 +37,7 @@ trait Edit: Into<Situation> {
     }
 
     fn history(self, server: &str, edit: impl FnOnce(&mut ServerHistory)) -> Situation {
-        self.into().with(|it| edit(it.memory.servers.get_mut(&id(server)).unwrap()))
+        self.into().with(|it| edit(it.history.servers.get_mut(&id(server)).unwrap()))
     }
 
     fn silent(self, server: &str, millis: u64) -> Situation {
@@ -64,7 +64,7 @@ trait Edit: Into<Situation> {
     }
 
     fn latency(self, server: &str, key: &str, value: &str) -> Situation {
-        self.into().meta(server, &format!("autopilot.latency.{key}"), value)
+        with_latency(self.into(), server, key, value)
     }
 
     /// Puts n1, n2 and so on in these zones.
@@ -84,7 +84,7 @@ trait Edit: Into<Situation> {
     }
 
     fn held(self, server: &str) -> Situation {
-        self.into().with(|it| it.hand.leaving.extend([(id(server), NOW + MINUTE)]))
+        self.into().with(|it| it.overrides.leaving.extend([(id(server), NOW + MINUTE)]))
     }
 
     fn in_maintenance(self, server: &str) -> Situation {
@@ -183,11 +183,8 @@ impl Promoter for Scripted {
         self.requirements.clone()
     }
 
-    fn state_details(&self, _: &State) -> BTreeMap<String, String> {
+    fn voters_wanted(&self, _: &State) -> Option<usize> {
         self.voters_after_migration
-            .iter()
-            .map(|voters| (State::VOTERS_WANTED.into(), voters.to_string()))
-            .collect()
     }
 
     fn optimistic_failure_tolerance(&self, _: &State) -> Option<usize> {

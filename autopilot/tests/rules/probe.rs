@@ -1,6 +1,6 @@
 //! What a probe proves, what the gate concludes from it, and when it ends.
 
-use autopilot::core::{Probe, Probing, Purpose};
+use autopilot::internals::{Probe, Probing, Purpose};
 use autopilot::membership::{Configuration, DeadClass};
 use autopilot::testing::Situation;
 use autopilot::{ClusterView, Config, LogIndex, NodeStatus, Reason, Step, Term};
@@ -37,11 +37,11 @@ fn without_noop(situation: &Situation) -> Probe {
 }
 
 fn gate(situation: &Situation, purpose: &Purpose, probe: Option<&Probe>) -> Result<(), Reason> {
-    purpose.check(&run(situation).state, situation.inputs.overrides(), probe, NOW)
+    purpose.check(&run(situation).state, &situation.inputs.overrides, probe, NOW)
 }
 
 fn confirm(situation: &Situation, probe: &Probe, step: Option<Step>) -> Result<(), Reason> {
-    probe.confirm_step(&run(situation).state, situation.inputs.overrides(), &step.unwrap())
+    probe.confirm_step(&run(situation).state, &situation.inputs.overrides, &step.unwrap())
 }
 
 fn remove_n4() -> Step {
@@ -112,7 +112,7 @@ fn stop_is_refused_if_it_makes_commits_slow() {
         let (mut probe, now) = (probed(&cluster, fast), NOW + ms(millis));
         probe.observe(now, &appended(&cluster, fast));
         probe.observe(now, &appended(&cluster, "n1 n2 n3"));
-        probe.safe_to_stop(&run(&cluster).state, cluster.inputs.overrides(), &id(server), now).reasons
+        probe.safe_to_stop(&run(&cluster).state, &cluster.inputs.overrides, &id(server), now).reasons
     };
     assert_eq!(refusals("n3", "n1 n3", 1_000), []);
     assert_eq!(
@@ -164,7 +164,7 @@ fn probe_ends_once_its_question_is_answered() {
         let mut probing =
             Probing::begin(NOW, &inputs.view, inputs.config.as_ref().unwrap(), purpose.clone()).unwrap();
         probing.probe = persisted.map_or_else(|| without_noop(&cluster), |it| probed(&cluster, it));
-        let is_over = |millis: &u64| probing.is_over(&state, inputs.overrides(), NOW + ms(*millis));
+        let is_over = |millis: &u64| probing.is_over(&state, &inputs.overrides, NOW + ms(*millis));
         [0, 1_000, 1_001, 3_499, 3_500].into_iter().find(is_over).expect("the probe ends")
     };
     let (at_once, when_slow, when_stalled) = (0, 1_001, 3_500);

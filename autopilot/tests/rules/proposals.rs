@@ -1,6 +1,7 @@
 //! What becomes of the promoter's proposals.
 
-use autopilot::core::{CoolDown, Evidence, successors};
+use autopilot::core::CoolDown;
+use autopilot::internals::successors;
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter};
 use serde_json::json;
@@ -12,12 +13,16 @@ use crate::support::rounds::{demote, findings, healthy, promote, stable, step_of
 
 /// Three voters whose leadership has just moved twice, which is the limit.
 fn after_transfers() -> Situation {
-    healthy(3, 0).latency("n1", "evidence", &json!({ "transfers": [NOW, NOW] }).to_string())
+    healthy(3, 0).with(|it| it.evidence = serde_json::from_value(json!({ "transfers": [NOW, NOW] })).unwrap())
 }
 
 /// The promotion of n4 has failed, and may be retried after this time.
 fn cooling_down(millis: u64) -> Situation {
-    let cool_down = CoolDown { step: promote("n4").unwrap(), until: NOW + ms(millis), error: String::new() };
+    let cool_down = CoolDown {
+        step: promote("n4").unwrap(),
+        until: NOW + ms(millis),
+        cause: autopilot::core::CoolDownCause::Failed(String::new()),
+    };
     stable(3, 1).with(|it| it.cool_downs.push(cool_down))
 }
 
@@ -149,7 +154,7 @@ fn cool_down_is_cut_short_only_while_a_voter_is_unhealthy() {
     let hung = cooling_down(1).hung("n3").with(|it| it.capabilities.atomic = false);
     decides(&hung, &scripted().promote("n4"), "promote n4 replaces");
     decides(
-        &cooling_down(1).with(|it| it.memory.stable_size = Some(5)),
+        &cooling_down(1).with(|it| it.history.stable_size = Some(5)),
         &scripted().promote("n4"),
         "promote n4 cool-down",
     );
@@ -163,7 +168,7 @@ fn proposals_yield_to_overrides_even_before_those_are_read() {
         &scripted().promote("n4").demote("n3"),
         "promote n4 raises-quorum, demote n3 maintenance",
     );
-    let unread = healthy(3, 1).with(|it| it.orders_unread = Some("timeout".into()));
+    let unread = healthy(3, 1).with(|it| it.overrides_load_error = Some("timeout".into()));
     decides(&unread, &scripted().promote("n4"), "promote n4 orders-unread");
 }
 
@@ -208,6 +213,6 @@ fn unhealthy_voter_is_not_surplus_unless_the_cluster_shrinks() {
 fn leader_without_a_successor_gets_each_obstacle() {
     let situation = healthy(2, 0).cordoned("n2");
     let state = situation.state(&scripted());
-    let obstacles = successors(&situation.inputs, &Evidence::default(), &state, &scripted()).unwrap_err();
+    let obstacles = successors(&situation.inputs, &state, &scripted()).unwrap_err();
     assert_eq!((obstacles[0].0.as_str(), obstacles[0].1.code()), ("n2", "cordoned"));
 }

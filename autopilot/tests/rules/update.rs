@@ -1,13 +1,13 @@
 //! The health, the timers and the summary that a round computes.
 
-use autopilot::core::{Round, RoundBuffers, Run, Suspension};
+use autopilot::core::{Round, RoundBuffers, Suspension};
 use autopilot::health::{DomainState, NodeType, ServerStats, SuspensionCause, Witnesses};
+use autopilot::internals::Run;
 use autopilot::membership::{Configuration, Tombstone};
 use autopilot::overrides::Actor;
 use autopilot::testing::Situation;
 use autopilot::{
-    EventKind, HealthReason, LogIndex, NodeStatus, Reason, ServerState, Severity, StablePromoter, State,
-    Term, Time,
+    EventKind, HealthReason, LogIndex, NodeStatus, Reason, ServerState, Severity, StablePromoter, Term, Time,
 };
 
 use super::{Edit, MINUTE, NOW, decides, ms, scripted};
@@ -24,7 +24,7 @@ fn returned(situation: Situation, server: &str) -> Situation {
     let (id, by, why) = (id(server), Actor::AUTOPILOT, Reason::Stale);
     let tombstone = Tombstone { id, incarnation: None, by, why, at: NOW, term: Term(3), index: None };
     let situation = situation.nonvoter(server).recovered(server);
-    situation.with(|it| it.memory.tombstones.extend([(tombstone.id.clone(), tombstone)]))
+    situation.with(|it| it.history.tombstones.extend([(tombstone.id.clone(), tombstone)]))
 }
 
 /// Returns the codes of the health checks that the server fails.
@@ -72,7 +72,7 @@ fn application_supplies_the_contact_and_the_engine_the_log_if_it_has_contact() {
     let fetched = ServerStats { last_contact: Some(ms(70)), last_term: Term(3), last_index: LogIndex(990) };
     let cluster =
         healthy(3, 0).with(|it| it.fetched = Some([(id("n2"), fetched), (id("n3"), fetched)].into()));
-    let servers = run(&cluster.stats("n3", |it| *it = ServerStats::default())).memory.servers;
+    let servers = run(&cluster.stats("n3", |it| *it = ServerStats::default())).history.servers;
     assert_eq!(servers[&id("n2")].stats, ServerStats { last_index: LogIndex(1_000), ..fetched });
     assert_eq!(servers[&id("n3")].stats, fetched);
 }
@@ -87,7 +87,7 @@ fn only_a_nonvoter_that_was_never_healthy_is_joining_and_keeps_its_timer() {
     };
     let receiving_entries =
         |name| never_healthy(name, ms(30_000)).history(name, |it| it.stats.last_index = LogIndex(999));
-    let has_timer = |cluster: &Situation, name| run(cluster).memory.servers[&id(name)].progress_at.is_some();
+    let has_timer = |cluster: &Situation, name| run(cluster).history.servers[&id(name)].progress_at.is_some();
 
     for (cluster, joining_until) in [
         (never_healthy("n4", ms(29_999)), Some(NOW + ms(1))),
@@ -111,14 +111,14 @@ fn next_leader_inherits_decayed_flaps_but_no_stall_timer() {
     let mut cluster = healthy(3, 0).stalled("n1").flapping("n3");
     cluster.wait(MINUTE * 5);
     cluster.fail_over(&StablePromoter, "n2");
-    let servers = cluster.inputs.memory.servers;
+    let servers = cluster.inputs.history.servers;
     assert_eq!(servers[&id("n1")].progress_at, None);
     assert_eq!(servers[&id("n3")].flaps, 2_000, "half of four flaps, in thousandths");
 }
 
 #[test]
 fn lasting_failure_is_no_flap_and_a_limit_of_zero_ends_damping() {
-    let history = &run(&healthy(3, 0).failed("n3")).memory.servers[&id("n3")];
+    let history = &run(&healthy(3, 0).failed("n3")).history.servers[&id("n3")];
     assert_eq!((history.flaps, history.flaps_at), (0, Time::ZERO));
     let undamped = healthy(3, 0).flapping("n3").config(|it| it.health.flap_limit = 0);
     assert_eq!(server(&undamped, "n3").flapping_until, None);
@@ -156,11 +156,11 @@ fn odd_number_of_voters_hurries_only_for_two_returning_servers() {
 
 #[test]
 fn suspension_starts_extends_and_ends_on_time() {
-    let last_round = |ago| healthy(3, 0).with(|it| it.memory.last_state_at = Some(NOW - ago));
+    let last_round = |ago| healthy(3, 0).with(|it| it.history.last_state_at = Some(NOW - ago));
     let suspended_until = |cluster: Situation, until| {
-        cluster.with(|it| it.memory.suspended = Some(Suspension { until, cause: SuspensionCause::TimeGap }))
+        cluster.with(|it| it.history.suspended = Some(Suspension { until, cause: SuspensionCause::TimeGap }))
     };
-    let end = |cluster: &Situation| run(cluster).memory.suspended.map(|it| it.until);
+    let end = |cluster: &Situation| run(cluster).history.suspended.map(|it| it.until);
     let is_reported =
         |cluster: &Situation| run(cluster).events.iter().any(|it| it.what == EventKind::Suspended);
     let in_ten_seconds = Some(NOW + ms(10_000));
@@ -227,19 +227,19 @@ fn voter_without_a_zone_fails_alone_and_a_zone_without_voters_does_not_count() {
 
 #[test]
 fn state_has_the_descriptions_of_the_promoter() {
-    for (min_quorum, shown) in [(0, None), (3, Some("3"))] {
+    for min_quorum in [0, 3] {
         let cluster = healthy(3, 1).meta("n4", "rule", "replica").config(|it| it.min_quorum = min_quorum);
         let state = cluster.state(&scripted().migrate_to_voters(3));
         assert_eq!(state.servers[&id("n4")].node_type, NodeType::READ_REPLICA);
         assert_eq!(state.optimistic_failure_tolerance, 7);
-        assert_eq!(state.details.get(State::MIN_QUORUM).map(String::as_str), shown);
+        assert_eq!(state.min_quorum, min_quorum);
     }
 }
 
 #[test]
 fn reused_buffers_leak_no_address_or_latency() {
-    let Round { mut state, memory, .. } = run(&healthy(3, 0).latency("n2", "round-trip", "5ms"));
+    let Round { mut state, history, .. } = run(&healthy(3, 0).latency("n2", "round-trip", "5ms"));
     state.servers.get_mut(&id("n2")).unwrap().address = "old:1".into();
-    let reused = Round::run_with(&healthy(3, 0).inputs, &scripted(), &mut RoundBuffers { state, memory });
+    let reused = Round::decide_in(&mut RoundBuffers { state, history }, &healthy(3, 0).inputs, &scripted());
     assert_eq!(reused, healthy(3, 0).round(&scripted()));
 }

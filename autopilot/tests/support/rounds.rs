@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use autopilot::core::{Conditions, Mode, Round};
+use autopilot::core::{Mode, Round};
+use autopilot::internals::Conditions;
 use autopilot::membership::DeadClass;
 use autopilot::plan::{Action, Decision};
 use autopilot::testing::Situation;
@@ -23,8 +24,8 @@ pub(crate) fn healthy(voters: usize, nonvoters: usize) -> Situation {
 /// Like [`healthy`], and the number of voters has been stable.
 pub(crate) fn stable(voters: usize, nonvoters: usize) -> Situation {
     healthy(voters, nonvoters).with(|inputs| {
-        inputs.memory.stable_size = Some(voters);
-        inputs.memory.voters = voters;
+        inputs.history.stable_size = Some(voters);
+        inputs.history.voters = voters;
     })
 }
 
@@ -102,7 +103,21 @@ pub(crate) fn observe(
     inputs.now = inputs.now + elapsed;
     inputs.mode = Mode::Watch;
     inputs.view.stats.get_mut(&id(server)).unwrap().last_contact = Some(Duration::from_millis(silence_ms));
-    let mut round = Round::run(inputs, &StablePromoter);
-    inputs.memory = round.memory;
+    let mut round = Round::decide(inputs, &StablePromoter);
+    inputs.history = round.history;
     round.state.servers.remove(&id(server)).unwrap()
+}
+
+pub(crate) fn with_latency(situation: Situation, id: &str, what: &str, value: &str) -> Situation {
+    let time = || Some(humantime::parse_duration(value).unwrap());
+    situation.measured(id, |it| match what {
+        "round-trip" => it.latency.round_trip = time(),
+        "commit-time" => (it.commit_time, it.write_time) = (time(), time()),
+        "outlier-for" => it.outlier_for = time(),
+        "outlier-cause" => it.outlier_cause = Some(value.to_owned()),
+        "unreachable" => it.unreachable = value.parse().ok(),
+        "in-flight" => it.in_flight = value.parse().unwrap(),
+        "sync-time" => it.latency.sync_time = time(),
+        _ => panic!("unknown measurement {what}"),
+    })
 }

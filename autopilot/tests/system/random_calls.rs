@@ -99,7 +99,7 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
         }
         13 => drop(autopilot.safe_to_stop(server).await),
         14 => drop((autopilot.audit().await, autopilot.tombstones().await)),
-        15 => drop((autopilot.ledger().await, autopilot.records().await)),
+        15 => drop((autopilot.ledger().await, autopilot.recorded_rounds().await)),
         16 => drop(autopilot.voters_count().await),
         17 => match rng.below(2) {
             0 => autopilot.enable_reconciliation(),

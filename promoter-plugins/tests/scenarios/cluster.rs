@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::{Gathered, Mode, Performed, Round, RoundBuffers, Run};
+use autopilot::core::{Mode, Performed, Round, RoundBuffers};
+use autopilot::internals::{Gathered, Run};
 use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
 use autopilot::plan::Decision;
@@ -56,7 +57,7 @@ impl SimCluster {
         }
         let inputs = situation.inputs;
         let mut run = Run::new(inputs.term, inputs.now, ROUND_INTERVAL, ROUND_INTERVAL);
-        run.memory = inputs.memory;
+        run.history = inputs.history;
         let (known, all_servers) = (inputs.known.servers, BTreeMap::new());
         let (now, view) = (inputs.now, inputs.view);
         let mut cluster = Self {
@@ -98,17 +99,17 @@ impl SimCluster {
             capabilities: self.capabilities,
             fetched: None,
             witnesses: BTreeMap::new(),
-            hand: Overrides::default(),
+            overrides: Overrides::default(),
             reconciliation_enabled: true,
         };
-        let inputs = self.run.inputs(self.now, Mode::Reconcile, gathered);
-        let mut round = Round::run_with(&inputs, &self.policies, &mut self.buffers);
-        self.run.memory = round.memory;
+        let inputs = self.run.observe(self.now, Mode::Reconcile, gathered);
+        let mut round = Round::decide_in(&mut self.buffers, &inputs, &self.policies);
+        self.run.decided(&mut round);
         self.status = round.state.details.get("upgrade.status").cloned();
         let healthy = round.state.servers.values().filter(|server| server.health.healthy);
         self.healthy = healthy.map(|server| server.id.clone()).collect();
         self.reported.push((std::mem::take(&mut round.state.details), round.plan.decisions));
-        self.buffers = RoundBuffers { state: round.state, memory: inputs.memory };
+        self.buffers = RoundBuffers { state: round.state, history: inputs.history };
         let Some(planned) = round.plan.step else { return false };
         let (at, term, by, why) = (self.now, self.view.term, &Actor::AUTOPILOT, &planned.reason);
         let performed = Performed { at, term, by, why, index: None, incarnation: None };
@@ -189,7 +190,7 @@ impl SimCluster {
             let mut servers = self.view.configuration.servers().to_vec();
             servers.push(Server::nonvoter(id.clone(), address.as_str()));
             self.view.configuration = Configuration::new(servers);
-            self.run.memory.readmitted(id);
+            self.run.history.readmitted(id);
         }
     }
 
@@ -204,7 +205,7 @@ impl SimCluster {
             let skipped = limits.into_iter().fold(super::SKIPPED_ROUNDS_MAX, usize::min);
             for _ in 0..skipped {
                 self.now = self.now + ROUND_INTERVAL;
-                self.run.memory.last_state_at = Some(self.now);
+                self.run.history.last_state_at = Some(self.now);
             }
             round += 1 + skipped;
         }

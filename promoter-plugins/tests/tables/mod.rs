@@ -32,7 +32,7 @@ fn policies(fields: &[&str]) -> Policies {
 /// outlier and `-` a drained server. A final `=3` is the stable size of the previous round.
 fn cluster(text: &str) -> Situation {
     let (servers, size) = text.split_once(" =").unwrap_or((text, ""));
-    let mut cluster = Situation::new("n1").with(|it| it.memory.stable_size = size.parse().ok());
+    let mut cluster = Situation::new("n1").with(|it| it.history.stable_size = size.parse().ok());
     for (number, word) in (1..).zip(servers.split(' ')) {
         let id = &format!("n{number}");
         cluster = word.chars().fold(cluster, |it, mark| match mark {
@@ -42,7 +42,7 @@ fn cluster(text: &str) -> Situation {
             'S' => it.nonvoter(id),
             's' => it.nonvoter(id).failed(id),
             '*' => it.meta(id, "read_replica", "true"),
-            '~' => it.meta(id, "autopilot.latency.outlier-for", "1s"),
+            '~' => it.measured(id, |it| it.outlier_for = Some(Duration::from_secs(1))),
             '-' => it.drained(id),
             '?' => it.with(|it| {
                 it.view.stats.get_mut(&id.as_str().into()).unwrap().last_contact =

@@ -110,7 +110,8 @@ fn leadership_moves_last_and_never_to_an_older_version() {
     );
     let policies = policies(&[PREFER_N2]);
     cluster("V V V").ask(&policies, |input| {
-        let state = &autopilot::State { leader: None, ..input.state.clone() };
+        let state = &mut input.state.clone();
+        state.leader = None;
         assert!(policies.changes(&PromoterInput { state, ..*input }).is_empty());
         assert_eq!(policies.warnings(state), []);
     });
@@ -171,14 +172,13 @@ fn healthy_voters_are_kept_during_an_upgrade() {
 }
 
 #[test]
-#[allow(deprecated, reason = "`holds` is a released name")]
 fn leader_preference_ranks_the_servers_that_it_selects() {
     let policies =
         policies(&[r#""leader": {"preferred": [{"server": "n2"}], "avoided": [{"server": "n3"}]}"#]);
     cluster("V V V").ask(&policies, |input| {
         let ranks = input
             .voters()
-            .map(|it| (policies.leader_rank(input, it), Selector::Server("n2".into()).holds(it)));
+            .map(|it| (policies.leader_rank(input, it), Selector::Server("n2".into()).matches(it)));
         assert_eq!(Vec::from_iter(ranks), [(0, false), (-1, true), (1, false)]);
     });
 }

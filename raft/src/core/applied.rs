@@ -111,14 +111,14 @@ impl RaftCore {
     /// Whether the state machine holds a state of the cluster, however old. A restarted member has one once it has applied
     /// what it knew to be committed, and a new or wiped server once it has caught up with a leader.
     #[must_use]
-    pub fn has_cluster_state(&self) -> bool {
+    pub(crate) fn has_cluster_state(&self) -> bool {
         self.state_index.is_some_and(|index| self.applied >= index)
     }
 
     /// The latest time for which the state machine has applied everything that the leader had committed by
     /// then; `None` if there is no such time yet. Use it to measure staleness.
     #[must_use]
-    pub fn fresh_as_of(&self) -> Option<Time> {
+    pub(crate) fn fresh_as_of(&self) -> Option<Time> {
         self.freshness.as_of(self.applied)
     }
 }

@@ -30,7 +30,7 @@ impl RaftCore {
 
     /// Prepares a [rewrite](crate::storage::LogStore::rewrite) of the log from memory. While the cache is pinned, no entry
     /// leaves it, and the uncached ones are [evicted](RaftCore::evict_applied) as soon as they are applied.
-    pub const fn pin_cache(&mut self, is_pinned: bool) {
+    pub(crate) const fn pin_cache(&mut self, is_pinned: bool) {
         self.cache.is_pinned = is_pinned;
     }
 
@@ -91,7 +91,7 @@ impl RaftCore {
     /// Whether a fetch has taken longer than [`disk_stall_limit`](crate::Config::disk_stall_limit). Until it returns, this
     /// server does not lead.
     #[must_use]
-    pub fn is_fetch_stalled(&self) -> bool {
+    pub(crate) fn is_fetch_stalled(&self) -> bool {
         self.cache.in_flight.is_some() && self.now.since(self.cache.started) > self.config.disk_stall_limit
     }
 

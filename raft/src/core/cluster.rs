@@ -43,7 +43,7 @@ impl RaftCore {
     /// Whether requests from a non-member are accepted: the sender has this server's cluster id, or this
     /// server has not joined a cluster yet.
     #[must_use]
-    pub fn accepts_cluster(&self, expected_peer: Option<ExpectedPeer>) -> bool {
+    pub(crate) fn accepts_cluster(&self, expected_peer: Option<ExpectedPeer>) -> bool {
         let Some(expected) = expected_peer else { return true };
         self.configuration().is_empty()
             || self
@@ -55,7 +55,7 @@ impl RaftCore {
     /// Whether requests from `from` are accepted: [`RaftCore::accepts_cluster`] accepts them, or the sender is a
     /// member with a legitimate reason to have a different cluster id.
     #[must_use]
-    pub fn accepts_sender(&self, from: &ServerId, expected_peer: Option<ExpectedPeer>) -> bool {
+    pub(crate) fn accepts_sender(&self, from: &ServerId, expected_peer: Option<ExpectedPeer>) -> bool {
         let Some(expected) = expected_peer.filter(|_| !self.accepts_cluster(expected_peer)) else {
             return true;
         };
@@ -75,7 +75,7 @@ impl RaftCore {
             || (bootstrapping && reported && self.log.last() == BOOTSTRAP_ENTRY)
     }
 
-    /// Like [`RaftCore::accepts_sender`], but also checks the sender's address where its id is not enough.
+    /// Returns whether messages from this sender are accepted. Also checks its address where its id is not enough.
     ///
     /// An initial member that has entries from a leader may not know that they are committed, for example
     /// after a restart. Another cluster may use the same server ids, so it accepts a different cluster id

@@ -23,7 +23,6 @@ use super::message::SnapshotMeta;
 use super::progress::Mode;
 use super::role::RoleState;
 use super::state::RaftCore;
-use crate::compat::snapshot_schedule;
 use crate::config::SnapshotSchedule;
 
 const COMPACT_STEP_ENTRIES: u64 = 4096;
@@ -45,14 +44,8 @@ impl RaftCore {
 
     /// Bytes of the applied entries after the [origin](Self::origin): what a snapshot taken now would free on disk.
     #[must_use]
-    pub const fn bytes_since_snapshot(&self) -> usize {
+    pub(crate) const fn bytes_since_snapshot(&self) -> usize {
         self.compaction.bytes
-    }
-
-    /// Bytes of the applied entries that [`RaftCore::evict_applied`] would free, if no follower needed them.
-    #[must_use]
-    pub fn evictable_bytes(&self) -> usize {
-        self.log.bytes_between(self.droppable_index(), self.applied)
     }
 
     /// Whether a restart needs entries before [`RaftCore::first_index`].
@@ -79,13 +72,13 @@ impl RaftCore {
     }
 
     /// Chooses how the snapshot thresholds apply. With `None`, their values imply it.
-    pub const fn set_snapshot_schedule(&mut self, schedule: Option<SnapshotSchedule>) {
+    pub(crate) const fn set_snapshot_schedule(&mut self, schedule: Option<SnapshotSchedule>) {
         self.compaction.chosen_schedule = schedule;
     }
 
     pub(crate) fn snapshot_schedule(&self) -> SnapshotSchedule {
         let implied =
-            snapshot_schedule::implied(self.config.snapshot_threshold, self.config.snapshot_threshold_bytes);
+            SnapshotSchedule::implied(self.config.snapshot_threshold, self.config.snapshot_threshold_bytes);
         self.compaction.chosen_schedule.unwrap_or(implied)
     }
 
@@ -128,7 +121,7 @@ impl RaftCore {
 
     /// Schedules the removal of all entries that the newest snapshot or checkpoint covers, including the trailing ones.
     /// The next steps remove them.
-    pub fn compact_to_snapshot(&mut self) {
+    pub(crate) fn compact_to_snapshot(&mut self) {
         self.compaction.target = self.compaction.target.max(self.origin().index);
     }
 

@@ -8,7 +8,7 @@ impl RaftCore {
     /// The index of an entry that differs from the leader's, although it is committed or has the same term. A majority
     /// must have lost data, so this server keeps its own and ignores that leader, until another has the entry.
     #[must_use]
-    pub const fn conflict(&self) -> Option<LogIndex> {
+    pub(crate) const fn conflict(&self) -> Option<LogIndex> {
         self.integrity.record.conflict
     }
 

@@ -296,7 +296,7 @@ impl RaftCore {
     }
 
     /// Returns, once, why this server last stepped down as leader. The text is meant for a log.
-    pub const fn take_step_down_reason(&mut self) -> Option<&'static str> {
+    pub(crate) const fn take_step_down_reason(&mut self) -> Option<&'static str> {
         self.step_down_reason.take()
     }
 
@@ -389,7 +389,7 @@ impl RaftCore {
 
     /// Returns when this leader last knew the one before it, which may have been itself.
     #[must_use]
-    pub fn previous_leader_at(&self) -> Option<Time> {
+    pub(crate) fn previous_leader_at(&self) -> Option<Time> {
         Some(self.integrity.had_leader_at).filter(|at| *at > Time::ZERO && self.role.role() == Role::Leader)
     }
 

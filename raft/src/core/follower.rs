@@ -197,7 +197,7 @@ impl RaftCore {
     /// Returns whether this server's state has a committed entry once it has applied that index. A state from a restore
     /// that no quorum has may lack it.
     #[must_use]
-    pub fn will_apply(&self, id: EntryId) -> bool {
+    pub(crate) fn will_apply(&self, id: EntryId) -> bool {
         id.index > self.commit || !(self.may_hold_uncommitted_restore() || self.conflicts_with_compacted(id))
     }
 

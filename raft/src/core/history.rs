@@ -13,7 +13,8 @@
 //! that entry, or with `Raft::rejoin` or `Raft::recover`.
 
 use bytes::Bytes;
-use raft_types::{ClientWrites, EntryId, History, LogIndex, Relation, Term};
+use raft_types::internals::ClientWrites;
+use raft_types::{EntryId, History, LogIndex, Relation, Term};
 use rand::RngExt;
 
 use super::landmark;

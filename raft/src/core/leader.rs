@@ -100,7 +100,7 @@ impl RaftCore {
 
     /// Returns whether this server leads and refuses proposals until entries are committed, synced or compacted.
     #[must_use]
-    pub fn is_overloaded(&self) -> bool {
+    pub(crate) fn is_overloaded(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
         // The followers can commit without this server, whose entries stay in memory until its own disk has them.
         let unsynced_bytes = self.log.bytes_between(self.writes.durable(), self.log.last().index);

@@ -44,7 +44,7 @@ impl RaftCore {
     }
 
     /// Makes no promises from now on. Call it if [`RaftCore::longest_promise`] cannot be stored.
-    pub fn withhold_promises(&mut self) {
+    pub(crate) fn withhold_promises(&mut self) {
         self.lease.promise = Promise::default();
     }
 

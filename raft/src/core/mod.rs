@@ -74,7 +74,6 @@ use rand::rngs::Xoshiro256PlusPlus;
 
 use crate::config::Config;
 
-pub use crate::compat::deprecated::core::*;
 pub use fetch::{Consumer, Fetch, FetchError, LogDamage};
 pub use io::{
     Effect, Event, HardState, Input, Outcome, Peer, Refusal, ReplyToken, RequestId, Role, Sequence, Write,
@@ -250,7 +249,12 @@ impl RaftCore {
     }
 
     /// Finishes what a crash may have interrupted after a snapshot was stored.
-    fn restore_log(&mut self, reaches_origin: bool, landmarks: &[Entry], writes: &raft_types::ClientWrites) {
+    fn restore_log(
+        &mut self,
+        reaches_origin: bool,
+        landmarks: &[Entry],
+        writes: &raft_types::internals::ClientWrites,
+    ) {
         if reaches_origin && self.log_lacks_entry(self.origin()) {
             self.reset_log(self.history.clone());
             // A configuration in the log that the snapshot replaced was never committed.
@@ -294,7 +298,7 @@ impl RaftCore {
     }
 
     /// Like a step with [`Input::Barrier`], for an entry with extensions. Older versions ignore them.
-    pub fn step_barrier_with_extensions(
+    pub(crate) fn step_barrier_with_extensions(
         &mut self,
         now: Time,
         request: RequestId,

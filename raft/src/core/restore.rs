@@ -251,7 +251,7 @@ impl RaftCore {
     /// leader or the snapshot itself shows that the local state comes from an abandoned restore, and the
     /// state machine has finished applying that state.
     #[must_use]
-    pub fn should_roll_back(&self, last: EntryId) -> bool {
+    pub(crate) fn should_roll_back(&self, last: EntryId) -> bool {
         let diverged =
             self.restore.diverged_in == self.hard_state.term || self.conflicts_with_compacted(last);
         diverged

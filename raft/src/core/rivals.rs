@@ -16,19 +16,19 @@ const RIVALS_MAX: usize = 32;
 
 impl RaftCore {
     /// The servers that may belong to another side, and that this one should [meet](RaftCore::meet).
-    pub fn rivals(&self) -> impl ExactSizeIterator<Item = &Peer> {
+    pub(crate) fn rivals(&self) -> impl ExactSizeIterator<Item = &Peer> {
         self.integrity.rivals.values().map(|rival| &rival.peer)
     }
 
     /// Whether this server has recently come across another side with the same cluster id.
     #[must_use]
-    pub fn is_contested(&self) -> bool {
+    pub(crate) fn is_contested(&self) -> bool {
         self.now < self.integrity.shared_id_until
     }
 
     /// Whether requests from this leader in this term count for nothing.
     #[must_use]
-    pub fn ignores_leader(&self, id: &ServerId, term: Term) -> bool {
+    pub(crate) fn ignores_leader(&self, id: &ServerId, term: Term) -> bool {
         let has_other_leader =
             self.role() == Role::Leader || self.leader.as_ref().is_some_and(|it| it.id != *id);
         (has_other_leader && (term == self.hard_state.term || self.is_contested()))

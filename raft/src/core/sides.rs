@@ -25,14 +25,14 @@ impl RaftCore {
 
     /// Gives this server that long to [meet](RaftCore::meet) a member that refuses it as part of a recovered cluster.
     /// Without a meeting, it is then fenced, unless its side is [in use](crate::fence). Default: zero.
-    pub const fn set_meeting_timeout(&mut self, timeout: Duration) {
+    pub(crate) const fn set_meeting_timeout(&mut self, timeout: Duration) {
         self.integrity.meeting_timeout = timeout;
     }
 
     /// The cluster id with which to refuse a request from the cluster `sender`. A sender that cannot meet this server
     /// fences itself if it gets the id of a recovery of its cluster. So it gets that id only if this side [replaces](Side::replaces) it.
     #[must_use]
-    pub fn cluster_for_refusal(&self, sender: Option<ClusterId>) -> Option<ClusterId> {
+    pub(crate) fn cluster_for_refusal(&self, sender: Option<ClusterId>) -> Option<ClusterId> {
         let is_unproven = |own: &ClusterId| {
             sender.is_some_and(|it| own.generations_after(it) > Some(0) && !self.side().replaces(it))
         };
@@ -100,7 +100,7 @@ impl RaftCore {
     }
 
     /// The other sides with which this one is [undecided](crate::fence).
-    pub fn undecided(&self) -> impl Iterator<Item = ClusterId> {
+    pub(crate) fn undecided(&self) -> impl Iterator<Item = ClusterId> {
         // The record may be from before a detach.
         let has_common_origin =
             |it: &ClusterId| self.cluster().is_some_and(|own| it.generations_after(own).is_some());
@@ -171,7 +171,7 @@ impl RaftCore {
 
     /// The cluster that continues in place of this server's, if it is fenced.
     #[must_use]
-    pub const fn superseded_by(&self) -> Option<ClusterId> {
+    pub(crate) const fn superseded_by(&self) -> Option<ClusterId> {
         match self.fence() {
             Some(fence) => Some(fence.continues),
             None => None,
@@ -187,7 +187,7 @@ impl RaftCore {
     /// The extensions of a barrier that records how far each member has stored this leader's log, and which servers
     /// have `left` on request. That shows a later recovery of their older data to be a [copy](crate::fence::Reason::Copy).
     #[must_use]
-    pub fn acknowledgements(&self, left: &[ServerId]) -> Bytes {
+    pub(crate) fn acknowledgements(&self, left: &[ServerId]) -> Bytes {
         // The index of a restore is not an entry of the cluster until a later one commits.
         let commit = if self.is_ready() { self.commit } else { LogIndex::ZERO };
         let followers = self.configuration().all_servers().filter_map(|server| {

@@ -65,7 +65,7 @@ impl RaftCore {
 
     /// Whether the follower has advertised that it can resume a snapshot transfer from a byte offset.
     #[must_use]
-    pub fn resumes_snapshots(&self, id: &ServerId) -> bool {
+    pub(crate) fn resumes_snapshots(&self, id: &ServerId) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
         leader.followers.get(id).is_some_and(|p| p.features.contains(Features::SNAPSHOT_OFFSET))
     }

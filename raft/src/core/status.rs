@@ -71,7 +71,7 @@ pub struct FollowerView {
     pub round_trip: Option<Duration>,
     /// The recent time to acknowledge new entries, minus `round_trip`; `None` until both are measured.
     pub sync_time: Option<Duration>,
-    /// The follower's [start index](RaftCore::start_index), if it has reported one in this term.
+    /// How far the follower's log reached when it started, if it has reported that in this term.
     pub start_index: Option<LogIndex>,
     /// Whether the follower has reported in this term that its state machine has no snapshot header.
     pub lacks_snapshot_header: bool,
@@ -141,7 +141,7 @@ impl RaftCore {
     /// How far the log reached when this server started, not counting entries that were replaced since. Only a restart
     /// raises it, so it tells a restart from a network fault without a clock or a stored counter.
     #[must_use]
-    pub const fn start_index(&self) -> LogIndex {
+    pub(crate) const fn start_index(&self) -> LogIndex {
         self.start_index
     }
 

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use raft_types::{ClientWrites, Configuration, EntryId, LogIndex, Term};
+use raft_types::internals::ClientWrites;
+use raft_types::{Configuration, EntryId, LogIndex, Term};
 
 use super::landmark;
 use super::message::{Entry, EntryKind};

@@ -21,7 +21,7 @@ use super::state::RaftCore;
 impl RaftCore {
     /// Whether a leadership transfer is in progress. Nothing is appended during one.
     #[must_use]
-    pub const fn is_transferring_leadership(&self) -> bool {
+    pub(crate) const fn is_transferring_leadership(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 

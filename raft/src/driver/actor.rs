@@ -16,6 +16,7 @@ use tracing::{debug, error, info, warn};
 
 use super::apply::is_from_state_machine;
 use super::observe::observers::Observation;
+use super::proposal::Fence;
 use super::queues::{Command, Report};
 use super::reads::{Lease, LeaseRead, Reader};
 use super::requests::waiters::{Client, Waiter};
@@ -338,7 +339,7 @@ impl Actor {
             }
             Command::Barrier { extensions, reply } => {
                 metrics::counter!(telemetry::BARRIER).increment(1);
-                let client = Client { appended: None, done: reply, fence: None };
+                let client = Client { appended: None, done: reply, fence: Fence::default() };
                 let request = self.add_waiter(Waiter::Proposals(vec![client]));
                 if !extensions.is_empty() {
                     self.core.step_barrier_with_extensions(self.now, request, extensions, &mut self.effects);
@@ -456,8 +457,11 @@ impl Actor {
             Effect::Commit { .. } => {}
             Effect::Restore { meta } => {
                 let by_operator = self.core.role() == Role::Leader;
-                let error =
-                    if by_operator { ProposeError::AbortedByRestore } else { ProposeError::OutcomeUnknown };
+                let error = if by_operator {
+                    ProposeError::AbortedByRestore
+                } else {
+                    ProposeError::unknown("another leader has sent a snapshot")
+                };
                 self.pending.fail_through(meta.last.index, &error);
                 self.reads.fail_through(meta.last.index);
                 self.snapshot_tasks.fail_superseded_requests();

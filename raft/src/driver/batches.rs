@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::handle::Raft;
+use super::proposal::{Fence, Proposal};
 use super::proposals::ProposalBatch;
 use super::queues::{Chunk, Command};
 use super::requests::replies::{Applied, ApplyReply, Batch, ProposalResult};
@@ -19,17 +20,17 @@ use crate::error::ProposeError;
 /// How long batches wait while the leader frees no log capacity, for example because it cannot take a snapshot.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Chunk {
-    fn add_to(self, batch: &mut ProposalBatch) {
-        let commands = self.commands.into_iter().map(|data| (data, Bytes::new()));
-        batch.add(commands, [Client { appended: None, done: self.reply, fence: None }]);
-    }
-}
-
 impl Actor {
+    fn add_chunk(&self, batch: &mut ProposalBatch, chunk: Chunk) {
+        if !self.is_within(chunk.fence) {
+            return chunk.refuse(&ProposeError::NotLeader { leader: self.core.leader().cloned() });
+        }
+        batch.add(chunk.commands, [Client { appended: None, done: chunk.reply, fence: chunk.fence }]);
+    }
+
     /// Adds a chunk to the batch, or keeps it until the core can take it.
     pub(super) fn on_chunk(&mut self, batch: &mut ProposalBatch, chunk: Chunk) {
-        self.flush_if_full(batch, chunk.commands.iter().map(Bytes::len).sum());
+        self.flush_if_full(batch, chunk.size());
         if self.core.is_transferring_leadership() {
             self.defer(Command::ProposeAll(chunk));
         } else if !self.backlog.chunks.is_empty() {
@@ -38,7 +39,7 @@ impl Actor {
             self.backlog.deadline = self.now() + CAPACITY_TIMEOUT;
             self.backlog.chunks.push_back(chunk);
         } else {
-            chunk.add_to(batch);
+            self.add_chunk(batch, chunk);
         }
     }
 
@@ -54,7 +55,7 @@ impl Actor {
                 continue;
             }
             let mut batch = ProposalBatch::default();
-            chunk.add_to(&mut batch);
+            self.add_chunk(&mut batch, chunk);
             self.propose(batch);
         }
         if !self.backlog.chunks.is_empty() && self.now() >= self.backlog.deadline {
@@ -79,29 +80,32 @@ impl Raft {
     ///
     /// # Cancel safety
     /// After the future is dropped, any prefix may be applied.
-    pub async fn propose_all<C: Into<Bytes>>(
+    pub async fn propose_all<C: Into<Proposal>>(
         &self,
         commands: impl IntoIterator<Item = C>,
     ) -> Vec<Result<Applied, ProposeError>> {
         let limit = self.inner.command_bytes_max;
-        let mut commands = commands.into_iter().map(Into::into);
+        let mut commands = commands.into_iter();
+        let mut next: Option<Proposal> = commands.next().map(Into::into);
         let mut results = Vec::new();
         let mut failure = self.reject_reentrant_call().err();
         loop {
             let mut chunk = Vec::new();
             let mut bytes = 0;
             let mut too_large = None;
+            let fence = next.as_ref().map(|it| it.fence).unwrap_or_default();
             while chunk.len() < self.inner.batch_max
                 && bytes < self.inner.chunk_bytes
-                && let Some(command) = commands.next()
+                && let Some(command) = next.take_if(|it| it.fence == fence)
             {
-                let size = Bytes::len(&command);
+                next = commands.next().map(Into::into);
+                let size = command.size();
                 if size > limit {
                     too_large = Some(Err(ProposeError::TooLarge { size, limit }));
                     break;
                 }
                 bytes += size;
-                chunk.push(command);
+                chunk.push((command.data, command.extensions));
             }
             if chunk.is_empty() && too_large.is_none() {
                 break;
@@ -109,7 +113,7 @@ impl Raft {
             let mut chunk_results = match &failure {
                 Some(error) => vec![Err(error.clone()); chunk.len()],
                 None if chunk.is_empty() => Vec::new(),
-                None => self.propose_chunk(chunk).await,
+                None => self.propose_chunk(chunk, fence).await,
             };
             if let Some(error) = chunk_results.iter().find_map(|result| result.as_ref().err()) {
                 // If the failed command may still be applied, the later ones are reported as skipped.
@@ -125,7 +129,7 @@ impl Raft {
         results
     }
 
-    async fn propose_chunk(&self, commands: Vec<Bytes>) -> Vec<ProposalResult> {
+    async fn propose_chunk(&self, commands: Vec<(Bytes, Bytes)>, fence: Fence) -> Vec<ProposalResult> {
         let count = commands.len();
         let permits = u32::try_from(count).expect("the proposal queue is smaller");
         let permit = Arc::clone(&self.inner.batch_permits).acquire_many_owned(permits).await;
@@ -134,7 +138,7 @@ impl Raft {
         };
         let (batch, receiver) = Batch::new(count);
         let reply = ApplyReply::Batch(Arc::new(batch), 0..count);
-        slot.send(Command::ProposeAll(Chunk { commands, reply, _permit: permit }));
-        receiver.await.unwrap_or_else(|_| vec![Err(ProposeError::OutcomeUnknown); count])
+        slot.send(Command::ProposeAll(Chunk { commands, fence, reply, _permit: permit }));
+        receiver.await.unwrap_or_else(|_| vec![Err(ProposeError::ABANDONED); count])
     }
 }

@@ -168,7 +168,8 @@ impl RaftBuilder {
         self
     }
 
-    /// For an application that lets servers [meet](Raft::meet). See [`RaftCore::set_meeting_timeout`].
+    /// Gives this server that long to [meet](Raft::meet) a member that refuses it as part of a recovered cluster. Without a
+    /// meeting, it is then fenced, unless its side is [in use](crate::fence). Default: zero.
     #[must_use]
     pub const fn meeting_timeout(mut self, timeout: Duration) -> Self {
         self.meeting_timeout = timeout;

@@ -45,7 +45,7 @@ impl Raft {
         .await
     }
 
-    /// Commits the [acknowledgements](RaftCore::acknowledgements) by which this cluster recognizes a recovered copy. Only
+    /// Commits the acknowledgements by which this cluster recognizes a recovered copy. Only
     /// on the leader.
     ///
     /// # Errors

@@ -17,7 +17,6 @@ use super::observe::watchers::Interest;
 use super::queues::{Command, NoReply};
 use super::reads::LeaseRead;
 use super::stats::Stats;
-use crate::compat::snapshot_schedule;
 use crate::config::{ReloadableConfig, SnapshotSchedule};
 use crate::core::{Peer, SnapshotMeta};
 use crate::error::{BootstrapError, ReadError, ReloadError, SnapshotError, TransferError};
@@ -305,7 +304,7 @@ impl Raft {
     #[must_use]
     pub fn snapshot_schedule(&self) -> SnapshotSchedule {
         let config = self.reloadable_config();
-        let implied = snapshot_schedule::implied(config.snapshot_threshold, config.snapshot_threshold_bytes);
+        let implied = SnapshotSchedule::implied(config.snapshot_threshold, config.snapshot_threshold_bytes);
         self.inner.chosen_schedule.unwrap_or(implied)
     }
 }

@@ -69,7 +69,7 @@ pub struct Metrics {
     pub storage_failed: bool,
     /// Why its last attempt to take a snapshot failed; `None` if it succeeded. The log grows until one does.
     pub snapshot_failure: Option<String>,
-    /// Whether it is [quarantined](crate::Raft::set_quarantined).
+    /// Whether it is quarantined.
     pub quarantined: bool,
     /// The cluster that continues in place of its own, if it is fenced.
     pub superseded_by: Option<ClusterId>,

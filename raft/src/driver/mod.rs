@@ -14,6 +14,7 @@
 #![allow(clippy::disallowed_methods, reason = "the driver is where clock, tasks and threads belong")]
 
 // The documentation of `Raft` lists its methods in this order. The blank lines keep rustfmt from sorting it.
+mod proposal;
 mod proposals;
 
 mod batches;
@@ -36,7 +37,7 @@ mod log_reads;
 
 mod digests;
 
-mod repair;
+pub(crate) mod repair;
 
 mod recover;
 
@@ -76,9 +77,9 @@ pub use calls::service::{Call, Calls, Service};
 pub use executor::{Executor, Operation};
 pub use handle::Raft;
 pub use members::ConfigurationState;
+pub use proposal::Proposal;
 pub use proposals::Proposed;
 pub use reads::LeaseRead;
-pub use repair::Rebuild;
 pub use requests::replies::Applied;
 pub use stats::Stats;
 pub use weak_handle::WeakRaft;

@@ -1,14 +1,15 @@
 //! The proposal API of [`Raft`], and how the actor handles proposals.
 
 use bytes::Bytes;
-use raft_types::{EntryId, LogIndex, Term};
+use raft_types::EntryId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::apply::ReentryGuard;
 use super::handle::Raft;
+use super::proposal::{Fence, Proposal};
 use super::queues::Command;
 use super::requests::replies::{Applied, ApplyReply, ProposalResult};
-use super::requests::waiters::{Client, Fence, Waiter};
+use super::requests::waiters::{Client, Waiter};
 use super::state::Actor;
 use crate::core::landmark::is_client_write;
 use crate::core::{EntryKind, Input, Role};
@@ -32,9 +33,12 @@ impl Proposed {
     pub async fn applied(mut self) -> Result<Applied, ProposeError> {
         if self.reentry_guard.is_caller() {
             // Waiting here would block the state machine that must produce the result.
-            return self.done.try_recv().unwrap_or(Err(ProposeError::OutcomeUnknown));
+            return self
+                .done
+                .try_recv()
+                .unwrap_or(Err(ProposeError::unknown("a state machine cannot wait for its own server")));
         }
-        self.done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))
+        self.done.await.unwrap_or(Err(ProposeError::ABANDONED))
     }
 }
 
@@ -71,9 +75,7 @@ impl Actor {
                     let leader = self.core.leader().filter(|leader| *leader != self.core.me()).cloned();
                     command.refuse(ProposeError::NotLeader { leader });
                 }
-                Command::Propose { client, .. }
-                    if client.fence.is_some_and(|fence| !self.is_within(fence)) =>
-                {
+                Command::Propose { client, .. } if !self.is_within(client.fence) => {
                     client.refuse(ProposeError::NotLeader { leader: self.core.leader().cloned() });
                 }
                 // The core would refuse the whole batch, with the cluster's own commands.
@@ -107,8 +109,9 @@ impl Actor {
         }
     }
 
-    fn is_within(&self, (term, restored): Fence) -> bool {
-        term == self.core.term() && restored.is_none_or(|index| index == self.core.restored_index())
+    pub(super) fn is_within(&self, Fence { term, restored_index }: Fence) -> bool {
+        term.is_none_or(|term| term == self.core.term())
+            && restored_index.is_none_or(|index| index == self.core.restored_index())
     }
 
     /// Proposes the batch if `size` more bytes would not fit into one append request. The core checks
@@ -176,11 +179,13 @@ impl Raft {
     ///
     /// # Errors
     /// See [`ProposeError`]. Dropping the future does not undo the call.
-    pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, ProposeError> {
-        self.propose_with(command, Bytes::new()).await
+    pub async fn propose(&self, command: impl Into<Proposal>) -> Result<Applied, ProposeError> {
+        self.reject_reentrant_call()?;
+        let done = self.queue(command.into(), None)?;
+        self.sync_metrics_on_error(done.await.unwrap_or(Err(ProposeError::ABANDONED))).await
     }
 
-    /// Like [`Raft::propose`], with opaque bytes attached to the command.
+    /// Short for [`Raft::propose`] with [`Proposal::with_extensions`].
     ///
     /// # Errors
     /// See [`ProposeError`]. Dropping the future does not undo the call.
@@ -189,47 +194,7 @@ impl Raft {
         command: impl Into<Bytes>,
         extensions: Bytes,
     ) -> Result<Applied, ProposeError> {
-        self.send_proposal(command.into(), extensions, None).await
-    }
-
-    /// Like [`Raft::propose_with`], but only while this server leads in `term`. Use it for a command that depends on a
-    /// decision made as leader, which another leader may have superseded.
-    ///
-    /// # Errors
-    /// [`ProposeError::NotLeader`] in any other term, even if this server leads again.
-    pub async fn propose_in_term(
-        &self,
-        term: Term,
-        command: impl Into<Bytes>,
-        extensions: Bytes,
-    ) -> Result<Applied, ProposeError> {
-        self.send_proposal(command.into(), extensions, Some((term, None))).await
-    }
-
-    /// Like [`Raft::propose_in_term`], and only while [`Metrics::restored_index`](crate::Metrics::restored_index) has this
-    /// value, because a restore also invalidates a decision that was based on the state.
-    ///
-    /// # Errors
-    /// [`ProposeError::NotLeader`] in any other term, or after a restore.
-    pub async fn propose_fenced(
-        &self,
-        term: Term,
-        restored_index: LogIndex,
-        command: impl Into<Bytes>,
-        extensions: Bytes,
-    ) -> Result<Applied, ProposeError> {
-        self.send_proposal(command.into(), extensions, Some((term, Some(restored_index)))).await
-    }
-
-    async fn send_proposal(
-        &self,
-        data: Bytes,
-        extensions: Bytes,
-        fence: Option<Fence>,
-    ) -> Result<Applied, ProposeError> {
-        self.reject_reentrant_call()?;
-        let done = self.queue(data, extensions, None, fence)?;
-        self.sync_metrics_on_error(done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))).await
+        self.propose(Proposal::new(command).with_extensions(extensions)).await
     }
 
     /// Appends a command to the log and returns its position immediately; it may never be committed. Use
@@ -238,14 +203,14 @@ impl Raft {
     /// # Errors
     /// See [`ProposeError`]; certainly not applied unless [`ProposeError::may_be_applied`]. Dropping the
     /// future does not undo the call.
-    pub async fn submit(&self, command: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
+    pub async fn submit(&self, command: impl Into<Proposal>) -> Result<Proposed, ProposeError> {
         let (appended, position) = oneshot::channel();
-        let done = self.queue(command.into(), Bytes::new(), Some(appended), None)?;
+        let done = self.queue(command.into(), Some(appended))?;
         match position.await {
             Ok(id) => Ok(Proposed { id, done, reentry_guard: self.inner.views.reentry_guard }),
             // The proposal was refused, and the error is already in `done`.
             Err(_) => {
-                let error = done.await.ok().and_then(Result::err).unwrap_or(ProposeError::OutcomeUnknown);
+                let error = done.await.ok().and_then(Result::err).unwrap_or(ProposeError::ABANDONED);
                 self.sync_metrics_on_error(Err(error)).await
             }
         }
@@ -263,7 +228,7 @@ impl Raft {
         self.reject_reentrant_call()?;
         let (reply, done) = oneshot::channel();
         queue_now(&self.inner.commands, Command::Barrier { extensions, reply: ApplyReply::One(reply) })?;
-        let done = done.await.unwrap_or(Err(ProposeError::OutcomeUnknown));
+        let done = done.await.unwrap_or(Err(ProposeError::ABANDONED));
         self.sync_metrics_on_error(done.map(|applied| applied.id)).await
     }
 
@@ -278,10 +243,8 @@ impl Raft {
 
     fn queue(
         &self,
-        data: Bytes,
-        extensions: Bytes,
+        Proposal { data, extensions, fence }: Proposal,
         appended: Option<oneshot::Sender<EntryId>>,
-        fence: Option<Fence>,
     ) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
         check_size(data.len() + extensions.len(), self.inner.command_bytes_max)?;
         let (done, receiver) = oneshot::channel();

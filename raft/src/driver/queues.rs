@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, EntryId, LogIndex, ServerAddress, ServerId};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use super::proposal::Fence;
 use super::reads::LeaseRead;
 use super::requests::repair::{RepairCommand, RepairReply};
 use super::requests::replies::ApplyReply;
@@ -154,13 +155,19 @@ impl Command {
 
 /// Consecutive commands of one `propose_all` call, which reach the actor as one request.
 pub(super) struct Chunk {
-    pub(super) commands: Vec<Bytes>,
+    /// Each with its extensions.
+    pub(super) commands: Vec<(Bytes, Bytes)>,
+    pub(super) fence: Fence,
     pub(super) reply: ApplyReply,
     /// Its share of [`Config::proposal_queue`](crate::Config::proposal_queue).
     pub(super) _permit: OwnedSemaphorePermit,
 }
 
 impl Chunk {
+    pub(super) fn size(&self) -> usize {
+        self.commands.iter().map(|(data, extensions)| data.len() + extensions.len()).sum()
+    }
+
     pub(super) fn refuse(self, error: &ProposeError) {
         self.reply.fail(error.clone());
     }

@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::disk::{self, SharedLog};
 use super::executor::Jobs;
-use super::handle::Raft;
+use super::repair::Repairs;
 use super::requests::repair::{Action, Recovery, RepairReply, Source};
 use super::state::{Actor, Membership};
 use super::{rejoin, repair};
@@ -28,69 +28,69 @@ use crate::storage::{SnapshotStore, StorageError};
 /// Blocking work that changes the stores, and returns the state to continue from.
 type Work = Box<dyn FnOnce(&mut dyn StateMachine) -> Result<Persisted, StorageError> + Send>;
 
-/// # Recover from quorum loss
-impl Raft {
+impl Repairs<'_> {
     /// Forces a configuration on this running server after a quorum was lost permanently, as
     /// [`recover_cluster`](crate::recovery::recover_cluster) does on a stopped one. The other members must then call
-    /// [`Raft::join_recovered`].
+    /// `Repairs::join_recovered`.
     ///
     /// It is refused if the server follows a leader, or its log no longer ends at the entry `expected`.
     ///
     /// # Errors
     /// See [`RepairError`]. Dropping the future does not undo the call.
-    pub async fn recover(&self, expected: EntryId, configuration: Configuration) -> Result<(), RepairError> {
+    pub async fn recover(self, expected: EntryId, configuration: Configuration) -> Result<(), RepairError> {
         // A state machine on disk may have only a checkpoint and no current snapshot. The recovery changes that
         // database before it is durable itself, so a crash needs a snapshot to fall back to.
-        if self.current_metrics().checkpoint_index > LogIndex::ZERO
-            && let Err(SnapshotError::Storage(error)) = self.snapshot().await
+        if self.0.current_metrics().checkpoint_index > LogIndex::ZERO
+            && let Err(SnapshotError::Storage(error)) = self.0.snapshot().await
         {
             return Err(error.into());
         }
-        self.repair(Action::Recover(Recovery {
-            expected,
-            source: Source::OwnLog(configuration.for_bootstrap()),
-        }))
-        .await
+        self.0
+            .repair(Action::Recover(Recovery {
+                expected,
+                source: Source::OwnLog(configuration.for_bootstrap()),
+            }))
+            .await
     }
 
     /// Discards this server's log and state, and continues from a snapshot of the cluster that another survivor has
-    /// [recovered](Raft::recover). `state` must fail instead of ending early.
+    /// recovered. `state` must fail instead of ending early.
     ///
     /// An initial voter (one that votes in the recovered configuration) votes at once. Pass `is_initial_voter` only
     /// right after that recovery, when this server cannot have taken part in the new cluster yet. Any other server
     /// starts a new incarnation, and cannot vote until a leader promotes it.
     ///
     /// # Errors
-    /// As [`Raft::recover`].
+    /// As `Repairs::recover`.
     pub async fn join_recovered(
-        &self,
+        self,
         expected: EntryId,
         meta: SnapshotMeta,
         state: impl Read + Send + 'static,
         is_initial_voter: bool,
     ) -> Result<(), RepairError> {
         let source = Source::Snapshot { meta, state: Box::new(state), is_initial_voter };
-        self.repair(Action::Recover(Recovery { expected, source })).await
+        self.0.repair(Action::Recover(Recovery { expected, source })).await
     }
 
     /// Discards the log and the state of a server that has no leader of its own history, for example because it is
     /// [fenced](crate::fence), and continues from a snapshot of the other side, with a new incarnation.
     /// The leader must add the server if it is not a member. `expected` is this server's
-    /// [last entry](crate::Metrics::last); `meta` and `state` come from [`Raft::open_snapshot`] on the other side.
+    /// [last entry](crate::Metrics::last); `meta` and `state` come from [`Raft::open_snapshot`](crate::Raft::open_snapshot) on the other side.
     ///
     /// **Copy its log and snapshots first**: no other server may have them. A snapshot alone is not enough, because after
     /// a crash the last acknowledged writes may be only in the log.
     ///
     /// # Errors
-    /// As [`Raft::recover`]. `state` must fail instead of ending early.
+    /// As `Repairs::recover`. `state` must fail instead of ending early.
     pub async fn rejoin(
-        &self,
+        self,
         expected: EntryId,
         meta: SnapshotMeta,
         state: impl Read + Send + 'static,
     ) -> Result<(), RepairError> {
         let source = Source::OtherSide { meta, state: Box::new(state) };
-        self.repair(Action::Recover(Recovery { expected, source })).await
+        self.0.repair(Action::Recover(Recovery { expected, source })).await
     }
 }
 

@@ -28,7 +28,7 @@ pub struct Rebuild {
 }
 
 impl Rebuild {
-    /// Replaces the state with another server's snapshot at `last`, which was taken after [`Raft::begin_rebuild`]
+    /// Replaces the state with another server's snapshot at `last`, which was taken after `Repairs::begin_rebuild`
     /// returned. It first waits until that entry is committed here, so use a timeout. It does not end a quarantine.
     ///
     /// If the snapshot's data is incomplete, reading `state` must return an error instead of an early end of file.
@@ -45,27 +45,32 @@ impl Rebuild {
     }
 }
 
-/// # Repair this server
 impl Raft {
     pub(super) async fn repair(&self, action: Action) -> Result<(), RepairError> {
         let command = |reply| Command::Repair(Box::new(RepairCommand { action, reply }));
         self.request(command).await.unwrap_or(Err(RepairError::Stopped))
     }
+}
 
+/// The calls with which a node repairs its server, or recovers its cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Repairs<'a>(pub &'a Raft);
+
+impl Repairs<'_> {
     /// Sets whether the local state is known to be wrong, until the process exits. A quarantined server serves no
     /// reads, accepts no commands and sends no snapshots. It still votes and may be elected, because it may be the
     /// only server with the latest entries; transfer its leadership then.
-    pub async fn set_quarantined(&self, quarantined: bool) {
-        let _ = self.repair(Action::Quarantine(quarantined)).await;
+    pub async fn set_quarantined(self, quarantined: bool) {
+        let _ = self.0.repair(Action::Quarantine(quarantined)).await;
     }
 
     /// Pauses the state machine, so that another server's snapshot can replace its state.
     ///
     /// # Errors
     /// [`RepairError::Busy`] while a snapshot is written or another rebuild runs.
-    pub async fn begin_rebuild(&self) -> Result<Rebuild, RepairError> {
+    pub async fn begin_rebuild(self) -> Result<Rebuild, RepairError> {
         let (pause, receiver) = oneshot::channel();
-        self.repair(Action::Pause(pause)).await.map(|()| Rebuild { raft: self.clone(), _pause: receiver })
+        self.0.repair(Action::Pause(pause)).await.map(|()| Rebuild { raft: self.0.clone(), _pause: receiver })
     }
 
     /// Writes term, vote and log to new files from memory, which repairs damage to the old ones. Other writes wait. If
@@ -73,8 +78,8 @@ impl Raft {
     ///
     /// # Errors
     /// See [`RepairError`] and [`LogStore::rewrite`](crate::storage::LogStore::rewrite).
-    pub async fn rewrite_log(&self) -> Result<(), RepairError> {
-        self.repair(Action::RewriteLog).await
+    pub async fn rewrite_log(self) -> Result<(), RepairError> {
+        self.0.repair(Action::RewriteLog).await
     }
 
     /// Stores a new checkpoint of a [durable state machine](crate::StateMachine), and deletes the log and the snapshots
@@ -82,22 +87,22 @@ impl Raft {
     ///
     /// # Errors
     /// See [`RepairError`]. It is refused if this server needs snapshots; call [`Raft::snapshot`] then.
-    pub async fn compact_to_checkpoint(&self) -> Result<(), RepairError> {
-        self.repair(Action::Checkpoint).await
+    pub async fn compact_to_checkpoint(self) -> Result<(), RepairError> {
+        self.0.repair(Action::Checkpoint).await
     }
 
     /// Like [`Raft::snapshot`], even if nothing was applied since the newest snapshot. Use it if that one is damaged.
     ///
     /// # Errors
     /// See [`SnapshotError`].
-    pub async fn retake_snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
-        self.repair(Action::InvalidateSnapshot).await.map_err(|_| SnapshotError::Stopped)?;
-        match self.snapshot().await {
+    pub async fn retake_snapshot(self) -> Result<SnapshotMeta, SnapshotError> {
+        self.0.repair(Action::InvalidateSnapshot).await.map_err(|_| SnapshotError::Stopped)?;
+        match self.0.snapshot().await {
             // The server took one in between.
             Err(SnapshotError::NothingNew) => {
-                let metrics = self.current_metrics();
+                let metrics = self.0.current_metrics();
                 let last = EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index };
-                Ok(self.open_snapshot(last).await?.0)
+                Ok(self.0.open_snapshot(last).await?.0)
             }
             taken => taken,
         }
@@ -258,7 +263,10 @@ impl Actor {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 self.core.state_replaced(&meta);
                 self.snapshot_tasks.failure = None;
-                self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
+                self.pending.fail_through(
+                    meta.last.index,
+                    &ProposeError::unknown("the state was replaced by a copy"),
+                );
                 self.snapshot_tasks.fail_superseded_requests();
                 self.repair.restoring = Some((meta.last, reply));
                 self.feed.queue_restore(meta);

@@ -17,7 +17,7 @@ pub enum ShortLog {
     LosesVote,
 }
 
-/// Lets a stopped server start with a [log that has lost its end](StorageError::is_short_log).
+/// Lets a stopped server start with a [log that has lost its end](StorageError::ShortLog).
 ///
 /// The lost part may have held votes and acknowledged entries, so a server that is not alone gives up its vote. It may
 /// also have added members: set `knows_others` if anything besides the log names another server. All calls block.

@@ -1,6 +1,6 @@
 //! The decisions that replace a server's data: verification, quarantine, rebuild, rejoin and recovery.
 //!
-//! It reads no clock and does no I/O. `autopilot-node` and the simulators drive it; it is not part of the stable API.
+//! It reads no clock and does no I/O. `autopilot-node` and the simulators drive it.
 
 #![allow(missing_docs, reason = "the remaining items are self-explanatory")]
 
@@ -26,6 +26,4 @@ pub use rejoin::{Rejoin, RejoinAttempts, RejoinStep};
 pub use sources::{Failure, PATIENCE_MAX, Sources};
 pub use verdict::{Comparison, Verdict};
 
-#[allow(deprecated, reason = "it remains for programs that name it")]
-pub use crate::compat::resolution::Resolution;
 pub use crate::recovery::remains::Remains;

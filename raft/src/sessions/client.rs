@@ -10,6 +10,7 @@ use rand::RngExt;
 use thiserror::Error;
 
 use super::{Header, Reply};
+use crate::driver::Proposal;
 use crate::driver::{Applied, Raft};
 use crate::error::ProposeError;
 
@@ -284,12 +285,14 @@ async fn propose_repeatedly(
     extensions: Bytes,
     attempts: &Attempts,
 ) -> Result<Applied, ProposeError> {
+    let mut unknown = ProposeError::unknown("an earlier attempt got none");
     for _ in 0..ATTEMPTS_MAX {
-        match attempts.make(raft.propose_to_leader_with(command.clone(), extensions.clone())).await {
-            Err(ProposeError::OutcomeUnknown) => {}
+        let proposal = Proposal::new(command.clone()).with_extensions(extensions.clone());
+        match attempts.make(raft.propose_to_leader(proposal)).await {
+            Err(error @ ProposeError::OutcomeUnknown { .. }) => unknown = error,
             Err(error) if !error.may_be_applied() && attempts.may_be_applied() => break,
             result => return result,
         }
     }
-    Err(ProposeError::OutcomeUnknown)
+    Err(unknown)
 }

@@ -20,7 +20,6 @@ thread_local! {
 }
 
 /// For autopilot's `LedgerStateMachine`, which calls it in `snapshot_header` and `snapshot`.
-#[doc(hidden)]
 pub fn claim_ledger() {
     IS_CLAIMED.set(true);
 }

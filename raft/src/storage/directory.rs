@@ -21,6 +21,7 @@ use raft_types::ServerId;
 
 use super::fs::{FileSystem, LockGuard, StdFileSystem, also_lock_directory, is_store_entry};
 use super::identity::{self, Identity};
+use super::os::ignore_missing;
 use super::{FileLog, FileSnapshots, LogOptions, Scrubber, SnapshotStore, StorageError};
 use crate::core::SnapshotMeta;
 
@@ -64,7 +65,6 @@ impl DataDirectory {
 
     /// Removes the access of other users again. If the directory belongs to another user, as the root of a volume may, only the
     /// files in it can be restricted. So call this after the program has created its own there.
-    #[doc(hidden)]
     pub fn make_private(&self) {
         #[cfg(unix)]
         super::privacy::exclude_others(&self.path);
@@ -278,13 +278,6 @@ impl DataDirectory {
     }
 }
 
-pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
-}
-
 /// Makes the entries of a new directory and its parents durable. All ancestors are synced, because a killed
 /// process may have created any of them. An ancestor that is unreadable, or on a read-only file system
 /// without sync support, must have existed before and is skipped.
@@ -309,8 +302,9 @@ pub(super) fn sync_parents(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{LogStore as _, MemoryFileSystem};
+    use super::super::LogStore as _;
     use super::*;
+    use crate::testing::MemoryFileSystem;
 
     fn open_error(result: Result<DataDirectory, StorageError>) -> StorageError {
         result.expect_err("opening should fail")

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::hard_links;
+use super::os::{self, writable};
 #[cfg(unix)]
 use super::reclaim::remove_gradually;
 
@@ -103,13 +104,6 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Runs optional work in the background, such as preallocating a file. The caller does not wait for it.
     /// The default drops the work without running it.
     fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
-        #[allow(deprecated, reason = "an implementation may have only the earlier name")]
-        self.run_beside(work);
-    }
-
-    #[doc(hidden)]
-    #[deprecated = "renamed to `spawn_background`"]
-    fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
         drop(work);
     }
 
@@ -262,14 +256,6 @@ fn directory_builder(recursive: bool) -> fs::DirBuilder {
     builder
 }
 
-pub(super) fn writable() -> fs::OpenOptions {
-    let mut options = fs::OpenOptions::new();
-    options.write(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options
-}
-
 impl FileSystem for StdFileSystem {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         directory_builder(true).create(path)
@@ -357,18 +343,7 @@ impl FileSystem for StdFileSystem {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut options = fs::OpenOptions::new();
-        options.read(true);
-        // Windows opens a directory only with `FILE_FLAG_BACKUP_SEMANTICS`, and syncs only a writable handle.
-        #[cfg(windows)]
-        std::os::windows::fs::OpenOptionsExt::custom_flags(options.write(true), 0x0200_0000);
-        let is_current_dir = path.as_os_str().is_empty();
-        options.open(if is_current_dir { Path::new(".") } else { path })?.sync_all()
-    }
-
-    // The deprecated name of `spawn_background`, which wrappers may still forward to.
-    fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
-        self.spawn_background(work);
+        os::sync_dir(path)
     }
 
     fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {

@@ -23,15 +23,14 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::ignore_missing;
-use super::fs::{FileSystem as _, StdFileSystem, writable};
+use super::os::{ignore_missing, sync_dir, writable};
 
 /// Whether `path` is a regular file with another name. If that cannot be told, opening it reports the error.
 pub(super) fn is_shared(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && platform::links(&file) > 1)
 }
 
-/// See [`StdFileSystem::unshare`].
+/// See `StdFileSystem::unshare`.
 pub(super) fn unshare(path: &Path) -> io::Result<()> {
     // A crash may have left a part of a copy, and the other link may be gone by now.
     let temporary = temporary_of(path);
@@ -45,7 +44,7 @@ pub(super) fn unshare(path: &Path) -> io::Result<()> {
         copy.sync_all()?;
         fs::rename(&temporary, path)?;
         // Otherwise a power failure could bring back the shared file, without the writes that follow.
-        StdFileSystem.sync_dir(path.parent().unwrap_or(path))
+        sync_dir(path.parent().unwrap_or(path))
     };
     replace().map_err(|error| {
         let _ = fs::remove_file(&temporary);

@@ -37,8 +37,8 @@
 //! A sync of the log waits for whatever else the disk has queued. Background work therefore proceeds in steps that each end
 //! with a sync: 1 MiB of a snapshot or a preallocated segment, or 4 MiB of a deleted segment or snapshot. After each step it
 //! waits for the log's current write, but no longer than the step took. So it has its full speed beside an idle log, and at
-//! least half of it otherwise. [`Pacer`] does the same for your own files. `reclaim.rs` lists the cases in which a deleted
-//! file is freed in one piece, which can pause writes.
+//! least half of it otherwise. `reclaim.rs` lists the cases in which a deleted file
+//! is freed in one piece, which can pause writes.
 //!
 //! # Formats and damage
 //!
@@ -62,14 +62,15 @@ mod directory;
 mod fs;
 mod hard_links;
 mod identity;
-mod lazy;
+pub(crate) mod lazy;
 mod memory;
-mod pacer;
+mod os;
+pub(crate) mod pacer;
 #[cfg(unix)]
 mod privacy;
 #[cfg(unix)]
 mod reclaim;
-mod scrub;
+pub(crate) mod scrub;
 mod snapshot_file;
 mod validation;
 mod wal;
@@ -82,14 +83,13 @@ use raft_types::{EntryId, LogIndex, ServerId, Term};
 use crate::core::{Entry, FetchError, HardState, SnapshotMeta, Write};
 use crate::fence;
 
-pub use crate::compat::deprecated::storage::*;
 pub use directory::DataDirectory;
 pub use fs::{File, FileSystem, LockGuard, StdFileSystem};
+pub(crate) use lazy::LazyLog;
+pub use lazy::LogReader;
 pub(crate) use lazy::Origin;
-pub use lazy::{LazyLog, LogReader};
 pub use memory::{MemoryLog, MemorySnapshots};
-pub use pacer::Pacer;
-pub use scrub::{Scrubber, StoredFile, StoredKind};
+pub(crate) use scrub::Scrubber;
 pub use snapshot_file::FileSnapshots;
 pub use wal::{FileLog, LogOptions};
 
@@ -427,6 +427,19 @@ pub enum StorageError {
         /// A description of the corruption.
         detail: String,
     },
+    /// The log has lost its end, as in a copy of a running server's files, and no other damage was found. Nothing was changed.
+    /// See [`accept_short_log`](crate::recovery::accept_short_log).
+    #[error(
+        "{path} is corrupt at byte {offset}: {detail}; the server must not vote with it: keep these files, and join a new server with another data directory, or restore a backup if no other server has the data"
+    )]
+    ShortLog {
+        /// The last file of the log.
+        path: String,
+        /// Where that ends.
+        offset: u64,
+        /// How far the log had been synced.
+        detail: String,
+    },
     /// The directory belongs to another program or server, or has an unsupported format version. Nothing was
     /// changed; a retry fails again.
     #[error("{path} is not a data directory of this program: {detail}")]
@@ -470,12 +483,18 @@ impl StorageError {
             &[5]
         };
         match self {
-            Self::Corrupt { .. } => true,
+            Self::Corrupt { .. } | Self::ShortLog { .. } => true,
             Self::Io { action: "read", source, .. } => {
                 source.raw_os_error().is_some_and(|code| UNREADABLE.contains(&code))
             }
             _ => false,
         }
+    }
+
+    /// Returns whether this is [`StorageError::ShortLog`].
+    #[must_use]
+    pub const fn is_short_log(&self) -> bool {
+        matches!(self, Self::ShortLog { .. })
     }
 
     /// Returns whether the disk is full or the user's quota is exceeded.

@@ -584,11 +584,6 @@ impl FileSystem for MemoryFileSystem {
         self.disk().sync_dir(path)
     }
 
-    // The deprecated name of `spawn_background`, which existing wrappers may still forward to.
-    fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
-        self.spawn_background(work);
-    }
-
     /// Runs the work inline, to stay deterministic.
     fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
         work();

@@ -18,7 +18,7 @@ use raft_types::{
 pub(crate) use self::calls::{accepts_calls, read_call_opening};
 pub use self::retell::{retell_request, retell_response};
 use super::SendError;
-use super::wire::{
+use super::codec::{
     self, AppendEntriesRequest, AppendEntriesResponse, Header, InstallSnapshotRequest,
     InstallSnapshotResponse, Limits, Log, LogView, PROTOCOL_VERSION, ReadIndexRequest, ReadIndexResponse,
     RequestFrame, RequestPreVoteRequest, RequestPreVoteResponse, RequestVoteRequest, RequestVoteResponse,
@@ -64,7 +64,7 @@ pub(crate) enum InvalidMessage {
     #[error("entry {index} of term {term} cannot follow term {after} in a request of term {limit}")]
     EntryTerm { index: u64, term: u64, after: u64, limit: u64 },
     #[error("the configuration cannot be read: {0}")]
-    Configuration(#[from] wire::MsgpackError),
+    Configuration(#[from] codec::MsgpackError),
     #[error("suffrage {0} is unknown")]
     Suffrage(i64),
     #[error("this is server {actual}, not {expected}")]
@@ -282,7 +282,7 @@ impl Local {
             leader: Some(self.address.clone()),
             last_log_index: meta.last.index.0,
             last_log_term: meta.last.term.0,
-            peers: Some(wire::encode_peers(Some(&voters))),
+            peers: Some(codec::encode_peers(Some(&voters))),
             configuration: Some(history::attach(configuration, meta.configuration.history())),
             configuration_index: meta.configuration_index.0,
             size: i64::try_from(meta.size).unwrap_or(i64::MAX),
@@ -374,12 +374,12 @@ const fn entry_type(kind: &EntryKind) -> u8 {
 fn encode_configuration(configuration: &Configuration) -> Bytes {
     let outgoing = configuration.is_joint().then(|| encode_servers(configuration.outgoing()));
     let servers = Some(encode_servers(configuration.servers()));
-    wire::Configuration { servers, outgoing, epoch: configuration.raw_cluster_id() }.encode()
+    codec::Configuration { servers, outgoing, epoch: configuration.raw_cluster_id() }.encode()
 }
 
-fn encode_servers(servers: &[Server]) -> Vec<wire::Server> {
+fn encode_servers(servers: &[Server]) -> Vec<codec::Server> {
     let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-    let encode = |server: &Server| wire::Server {
+    let encode = |server: &Server| codec::Server {
         suffrage: match server.suffrage {
             Suffrage::Voter => 0,
             Suffrage::Nonvoter => 1,
@@ -392,14 +392,14 @@ fn encode_servers(servers: &[Server]) -> Vec<wire::Server> {
 }
 
 fn decode_configuration(bytes: Bytes, limits: &Limits) -> Result<Configuration, InvalidMessage> {
-    let wire::Configuration { servers, outgoing, epoch } = wire::Configuration::decode(bytes, limits)?;
+    let codec::Configuration { servers, outgoing, epoch } = codec::Configuration::decode(bytes, limits)?;
     let decode =
-        |list: Option<Vec<wire::Server>>| list.unwrap_or_default().iter().map(decode_server).collect();
+        |list: Option<Vec<codec::Server>>| list.unwrap_or_default().iter().map(decode_server).collect();
     let servers: Result<_, InvalidMessage> = decode(servers);
     Ok(Configuration::joint(servers?, decode(outgoing)?).with_raw_cluster_id(epoch))
 }
 
-fn decode_server(server: &wire::Server) -> Result<Server, InvalidMessage> {
+fn decode_server(server: &codec::Server) -> Result<Server, InvalidMessage> {
     Ok(Server {
         id: name(&server.id, "a server's id")?.into(),
         address: name(&server.address, "a server's address")?.into(),
@@ -415,7 +415,7 @@ fn decode_server(server: &wire::Server) -> Result<Server, InvalidMessage> {
 
 /// The older form of a configuration: the addresses of the voters, which are their ids as well.
 fn decode_voters(bytes: Bytes, limits: &Limits) -> Result<Configuration, InvalidMessage> {
-    let voters = wire::decode_peers(bytes, limits)?.unwrap_or_default();
+    let voters = codec::decode_peers(bytes, limits)?.unwrap_or_default();
     let voter = |address: &Bytes| {
         let address = name(address, "a server's address")?;
         Ok(Server::voter(address, address))

@@ -4,14 +4,20 @@
 //! peers arrive through the same inbox, each with a [`Responder`].
 
 pub(crate) mod calls;
+pub(crate) mod codec;
 mod connect;
-mod convert;
+pub(crate) mod convert;
 mod layer;
 mod memory;
 mod tcp;
 #[cfg(feature = "tls")]
 pub mod tls;
-pub mod wire;
+/// The parts of hashicorp/raft's wire format that a program configures or converts.
+pub mod wire {
+    pub use crate::transport::codec::{
+        Configuration, Limits, Server, TimeFormat, WireError, decode_peers, encode_peers,
+    };
+}
 
 use std::fmt;
 use std::io;
@@ -21,11 +27,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta};
 
-#[doc(hidden)]
-pub use crate::compat::deprecated::transport::*;
-pub use calls::{CallHandler, CallResponse, OutgoingCall};
+pub(crate) use calls::{CallHandler, CallResponse, OutgoingCall};
 pub use connect::Connector;
-pub use convert::{retell_request, retell_response};
 pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};
 pub use tcp::{TcpOptions, TcpTransport};

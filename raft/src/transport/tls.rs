@@ -29,7 +29,7 @@
 
 mod cluster_key;
 mod handshake;
-mod keyring;
+pub(crate) mod keyring;
 mod mutual;
 mod revocable;
 
@@ -51,11 +51,7 @@ use super::convert::format_ids;
 use super::layer::{Accepted, ByteStream, Handshake, StreamLayer};
 use crate::core::Peer;
 
-pub use crate::compat::deprecated::tls::*;
-
 pub use cluster_key::{ClusterKey, KeyError};
-#[doc(hidden)]
-pub use keyring::Keys;
 pub use keyring::{Keyring, Plaintext};
 pub use mutual::{MutualTls, TlsError, crypto_provider, read_ca_certificates, read_certificates, read_key};
 pub use revocable::{Revocable, Revocation};

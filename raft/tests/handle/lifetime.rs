@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use raft::core::SnapshotMeta;
+use raft::internals::Repairs;
 use raft::transport::{MemoryNetwork, Transport as _};
 use raft::{ChangeError, Config, Executor, ProposeError, RepairError, RestoreError, SnapshotError};
 use tokio::time::sleep;
@@ -44,7 +45,7 @@ async fn calls_that_are_queued_at_a_stop_are_certainly_not_applied() {
     assert_eq!((proposal, change), (Err(ProposeError::Stopped), Err(ChangeError::Stopped)));
     assert!(matches!(restore, Err(RestoreError::Stopped)));
     assert!(matches!(raft.side().await, Err(RepairError::Stopped)));
-    assert!(matches!(raft.retake_snapshot().await, Err(SnapshotError::Stopped)));
+    assert!(matches!(Repairs(&raft).retake_snapshot().await, Err(SnapshotError::Stopped)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -47,9 +47,13 @@ async fn batch_takes_an_eighth_of_the_uncommitted_bytes_at_a_time() {
     let raft = &cluster["a"].raft;
     cluster.stop("b").await;
     let results = raft.propose_all(vec![bytes(50); 3]).await;
-    assert_eq!(
-        results,
-        [ProposeError::OutcomeUnknown, ProposeError::OutcomeUnknown, ProposeError::Skipped].map(Err)
+    std::assert_matches!(
+        results[..],
+        [
+            Err(ProposeError::OutcomeUnknown { .. }),
+            Err(ProposeError::OutcomeUnknown { .. }),
+            Err(ProposeError::Skipped)
+        ]
     );
 }
 

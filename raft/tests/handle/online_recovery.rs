@@ -1,6 +1,7 @@
 //! Recovery from quorum loss on running servers, and the return of those that it has left behind.
 
 use raft::fence::{Contact, Side};
+use raft::internals::Repairs;
 use raft::storage::{LogStore as _, SnapshotStore as _};
 use raft::testing::{Faults, Operation};
 use raft::{Config, EntryId, Incarnation, LogIndex, Raft, RepairError, SnapshotSchedule};
@@ -31,9 +32,9 @@ async fn survivor_joins_the_recovered_cluster_and_votes_only_as_an_initial_voter
     for is_initial_voter in [true, false] {
         let (cluster, _) = partitioned().await;
         let (a, b) = (&cluster["a"].raft, &cluster["b"].raft);
-        a.recover(last(a), voters(&["a", "b"])).await.unwrap();
+        Repairs(a).recover(last(a), voters(&["a", "b"])).await.unwrap();
         let (meta, state) = backup(a).await;
-        b.join_recovered(last(b), meta, state, is_initial_voter).await.unwrap();
+        Repairs(b).join_recovered(last(b), meta, state, is_initial_voter).await.unwrap();
         assert_eq!((last(b), cluster["b"].machine.calls_of("restore")), (last(a), 1));
         assert_eq!(b.current_metrics().incarnation == Incarnation::BOOTSTRAP, is_initial_voter);
     }
@@ -58,7 +59,7 @@ async fn failure_in_the_middle_of_a_recovery_stops_the_server() {
     ] {
         let (mut cluster, faults) = partitioned().await;
         let (a, b) = (cluster["a"].raft.clone(), cluster["b"].raft.clone());
-        a.recover(last(&a), voters(&["a", "b"])).await.unwrap();
+        Repairs(&a).recover(last(&a), voters(&["a", "b"])).await.unwrap();
         let (meta, state) = backup(&a).await;
         a.shutdown().await;
         match failure {
@@ -66,9 +67,9 @@ async fn failure_in_the_middle_of_a_recovery_stops_the_server() {
             Err(writes) => faults.fail(Operation::Write, writes),
         }
         let result = match call {
-            "recover" => b.recover(last(&b), voters(&["b"])).await,
-            "join" => b.join_recovered(last(&b), meta, state, false).await,
-            _ => b.rejoin(last(&b), meta, state).await,
+            "recover" => Repairs(&b).recover(last(&b), voters(&["b"])).await,
+            "join" => Repairs(&b).join_recovered(last(&b), meta, state, false).await,
+            _ => Repairs(&b).rejoin(last(&b), meta, state).await,
         };
         assert!(matches!(result, Err(RepairError::Storage(_))), "{call} {failure:?}: {result:?}");
         assert!(b.current_metrics().storage_failed);
@@ -86,7 +87,7 @@ async fn failure_in_the_middle_of_a_recovery_stops_the_server() {
 async fn server_that_was_left_behind_is_fenced_until_it_rejoins() {
     let ((mut cluster, faults), logs) = (partitioned().await, capture_thread());
     let (a, b) = (cluster["a"].raft.clone(), cluster["b"].raft.clone());
-    a.recover(last(&a), voters(&["a"])).await.unwrap();
+    Repairs(&a).recover(last(&a), voters(&["a"])).await.unwrap();
     a.wait_until_ready().await;
     a.propose("x").await.unwrap();
     let side = b.meet(a.side().await.unwrap(), Contact::new(true, true)).await.unwrap();
@@ -98,7 +99,7 @@ async fn server_that_was_left_behind_is_fenced_until_it_rejoins() {
     // Without the snapshot, the intent to rejoin has no effect.
     let (meta, state) = backup(&a).await;
     faults.fail(Operation::FinishSnapshot, 0);
-    assert!(matches!(b.rejoin(last(&b), meta, state).await, Err(RepairError::Storage(_))));
+    assert!(matches!(Repairs(&b).rejoin(last(&b), meta, state).await, Err(RepairError::Storage(_))));
     b.shutdown().await;
     cluster.resume("b").await.unwrap();
     let TestServer { raft: b, stores, .. } = &cluster["b"];
@@ -108,7 +109,7 @@ async fn server_that_was_left_behind_is_fenced_until_it_rejoins() {
     let (meta, state) = backup(&a).await;
     let later = raft::core::SnapshotMeta { last: EntryId::new(u64::MAX / 4, 99), ..Default::default() };
     stores.snapshots.create(&later).unwrap().finish().unwrap();
-    b.rejoin(last(b), meta.clone(), state).await.unwrap();
+    Repairs(b).rejoin(last(b), meta.clone(), state).await.unwrap();
     assert_eq!([last(b), stores.log.clone().recover().unwrap().base], [meta.last; 2]);
     assert_eq!(stores.snapshots.latest().unwrap(), Some(meta));
     cluster.network.heal();
@@ -123,9 +124,9 @@ async fn server_that_has_rejoined_the_original_remembers_the_side_that_it_has_le
     let (mut cluster, _) = partitioned().await;
     let (a, b) = (cluster["a"].raft.clone(), cluster["b"].raft.clone());
     let (meta, state) = backup(&a).await;
-    b.recover(last(&b), voters(&["b", "c"])).await.unwrap();
+    Repairs(&b).recover(last(&b), voters(&["b", "c"])).await.unwrap();
     let recovered = Side::new(b.side().await.unwrap().history, true);
-    b.rejoin(last(&b), meta, state).await.unwrap();
+    Repairs(&b).rejoin(last(&b), meta, state).await.unwrap();
     assert_eq!(b.meet(recovered.clone(), Contact::new(true, true)).await.unwrap().fence(), None);
     b.shutdown().await;
     cluster.resume("b").await.unwrap();
@@ -149,16 +150,19 @@ async fn application_supersedes_only_the_cluster_that_it_names() {
 #[tokio::test(start_paused = true)]
 async fn refused_recovery_changes_nothing() {
     let empty = memory_builder("a", Scripted::default()).start().await.unwrap();
-    assert!(matches!(empty.recover(last(&empty), voters(&["a"])).await, Err(RepairError::Refused(_))));
+    assert!(matches!(
+        Repairs(&empty).recover(last(&empty), voters(&["a"])).await,
+        Err(RepairError::Refused(_))
+    ));
 
     let cluster = start(&["a", "b"], Stores::on_disk, Scripted::durable).await;
     let TestServer { raft, machine, .. } = &cluster["a"];
-    assert!(matches!(raft.recover(last(raft), voters(&["a"])).await, Err(RepairError::Refused(_))));
+    assert!(matches!(Repairs(raft).recover(last(raft), voters(&["a"])).await, Err(RepairError::Refused(_))));
     assert_eq!(raft.current_metrics().snapshot_index, LogIndex::ZERO);
     // After a checkpoint, it needs a snapshot to fall back to.
-    raft.compact_to_checkpoint().await.unwrap();
+    Repairs(raft).compact_to_checkpoint().await.unwrap();
     machine.fail("write");
-    assert!(matches!(raft.recover(last(raft), voters(&["a"])).await, Err(RepairError::Storage(_))));
+    assert!(matches!(Repairs(raft).recover(last(raft), voters(&["a"])).await, Err(RepairError::Storage(_))));
     raft.propose("x").await.unwrap();
 }
 
@@ -168,6 +172,6 @@ async fn chosen_snapshot_schedule_outlasts_a_recovery() {
     let builder = Stores::on_disk().builder("a", Scripted::durable()).config(config);
     let raft = builder.snapshot_schedule(SnapshotSchedule::Adaptive).start().await.unwrap();
     raft.bootstrap(voters(&["a", "b", "c"])).await.unwrap();
-    retry("the recovery", async || raft.recover(last(&raft), voters(&["a", "b"])).await).await;
-    raft.compact_to_checkpoint().await.expect("the adaptive schedule uses checkpoints");
+    retry("the recovery", async || Repairs(&raft).recover(last(&raft), voters(&["a", "b"])).await).await;
+    Repairs(&raft).compact_to_checkpoint().await.expect("the adaptive schedule uses checkpoints");
 }

@@ -4,9 +4,9 @@ use std::io::{self, Read as _};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft::core::Peer;
-use raft::repair::Blocked;
+use raft::internals::Repairs;
+use raft::internals::repair::Blocked;
 use raft::storage::MemorySnapshots;
 use raft::testing::{Faults, Operation};
 use raft::{
@@ -54,12 +54,12 @@ async fn quarantined_server_serves_neither_reads_nor_commands() {
     assert!(cluster["a"].raft.lease_read().await.unwrap().is_by_lease());
     for (id, leader) in [("a", None), ("b", Some(Peer::new("a", "a:1")))] {
         let raft = &cluster[id].raft;
-        raft.set_quarantined(true).await;
+        Repairs(raft).set_quarantined(true).await;
         assert!(raft.current_metrics().quarantined);
         assert_eq!(raft.lease_read().await.unwrap_err(), ReadError::Quarantined);
         assert_eq!(raft.linearizable_read().await, Err(ReadError::Quarantined));
         assert_eq!(raft.propose_all(["x"]).await, [Err(ProposeError::NotLeader { leader })]);
-        raft.set_quarantined(false).await;
+        Repairs(raft).set_quarantined(false).await;
         raft.linearizable_read().await.unwrap();
     }
 }
@@ -78,22 +78,22 @@ async fn rebuild_replaces_a_state_that_has_diverged_or_is_blocked() {
         assert_eq!(matches!(raft.snapshot().await, Err(SnapshotError::StateMachineBusy)), is_blocked);
         machine.counter.count.store(99, Ordering::SeqCst);
 
-        let rebuild = raft.begin_rebuild().await.unwrap();
-        assert!(matches!(raft.begin_rebuild().await, Err(RepairError::Busy)));
+        let rebuild = Repairs(raft).begin_rebuild().await.unwrap();
+        assert!(matches!(Repairs(raft).begin_rebuild().await, Err(RepairError::Busy)));
         leader.propose("x").await.unwrap();
         sleep(Duration::from_millis(200)).await;
         assert_eq!(machine.counter.count(), 99);
         let (meta, state) = backup(leader).await;
         let cut_off = rebuild.finish(meta.last, FailingReader(Some(io::ErrorKind::UnexpectedEof))).await;
         assert!(matches!(cut_off, Err(RepairError::Storage(_))));
-        with_timeout("the rebuild", raft.begin_rebuild().await.unwrap().finish(meta.last, state))
+        with_timeout("the rebuild", Repairs(raft).begin_rebuild().await.unwrap().finish(meta.last, state))
             .await
             .unwrap();
         leader.propose("x").await.unwrap();
         wait_for_count(&cluster, 5).await;
         assert!(!raft.current_metrics().quarantined);
 
-        let rebuild = raft.begin_rebuild().await.unwrap();
+        let rebuild = Repairs(raft).begin_rebuild().await.unwrap();
         raft.shutdown().await;
         assert!(matches!(rebuild.finish(EntryId::new(9, 99), io::empty()).await, Err(RepairError::Stopped)));
     }
@@ -142,9 +142,10 @@ async fn restore_keeps_the_header_and_ends_fenced_proposals() {
     let state = [7, 7, 3][..].chain(FailingReader(Some(io::ErrorKind::Interrupted))).chain(&[0; 5][..]);
     let (_, restored) = tokio::join!(raft.propose("x"), raft.restore(meta, state));
     let EntryId { term, index } = restored.unwrap();
-    let outdated = raft.propose_fenced(term, LogIndex::ZERO, "x", Bytes::new()).await;
+    let outdated =
+        raft.propose(raft::Proposal::new("x").in_term(term).with_restored_index(LogIndex::ZERO)).await;
     assert!(matches!(outdated, Err(ProposeError::NotLeader { .. })));
-    raft.propose_fenced(term, index, "x", Bytes::new()).await.unwrap();
+    raft.propose(raft::Proposal::new("x").in_term(term).with_restored_index(index)).await.unwrap();
     assert_eq!(machine.counter.count(), 0x03_0002);
 }
 
@@ -152,13 +153,13 @@ async fn restore_keeps_the_header_and_ends_fenced_proposals() {
 async fn compaction_fails_with_the_state_machine_or_an_unsuitable_store() {
     let cluster = start(&["a", "b"], Stores::default, Scripted::durable).await;
     let TestServer { raft, machine, .. } = &cluster["a"];
-    assert!(matches!(raft.compact_to_checkpoint().await, Err(RepairError::Refused(_))));
+    assert!(matches!(Repairs(raft).compact_to_checkpoint().await, Err(RepairError::Refused(_))));
     machine.fail("write");
     assert!(matches!(raft.snapshot().await, Err(SnapshotError::Storage(_))));
     machine.fail("commit");
     assert!(matches!(raft.snapshot().await, Err(SnapshotError::Stopped)));
     cluster["b"].machine.fail("commit");
-    assert!(matches!(cluster["b"].raft.compact_to_checkpoint().await, Err(RepairError::Stopped)));
+    assert!(matches!(Repairs(&cluster["b"].raft).compact_to_checkpoint().await, Err(RepairError::Stopped)));
     cluster["b"].raft.wait_for("the failure", |metrics| metrics.storage_failed).await;
 }
 
@@ -167,7 +168,7 @@ async fn unsupported_rewrite_or_a_panic_while_opening_a_snapshot_fails_only_that
     let machine = Scripted::default();
     let snapshots = ScriptedSnapshots(MemorySnapshots::default(), machine.clone());
     let raft = start_single(memory_builder("a", machine.clone()).snapshots(snapshots)).await;
-    assert!(matches!(raft.rewrite_log().await, Err(RepairError::Storage(_))));
+    assert!(matches!(Repairs(&raft).rewrite_log().await, Err(RepairError::Storage(_))));
     machine.fail("open");
     assert!(
         raft.open_snapshot(EntryId::default()).await.is_err_and(|error| error.to_string().contains("panic"))

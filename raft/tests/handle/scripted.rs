@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use raft::core::{Entry, SnapshotMeta};
 use raft::fence::Record;
+use raft::internals::Repairs;
 use raft::storage::{MemorySnapshots, SnapshotSink, SnapshotStore, StorageError};
 use raft::transport::SnapshotState;
 use raft::{
@@ -166,7 +167,7 @@ pub(super) async fn wait_for_count(cluster: &Cluster<Scripted>, count: u64) {
 }
 
 pub(super) async fn backup(raft: &Raft) -> (SnapshotMeta, SnapshotState) {
-    raft.open_snapshot(raft.retake_snapshot().await.unwrap().last).await.unwrap()
+    raft.open_snapshot(Repairs(raft).retake_snapshot().await.unwrap().last).await.unwrap()
 }
 
 /// Fails once with this error, and then ends.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raft::internals::Repairs;
 use raft::storage::MemoryLog;
 use raft::{Applied, Config, Observation, ProposeError, Raft};
 use tokio::task::JoinHandle;
@@ -116,11 +117,11 @@ async fn queued_log_rewrite_fails_once_the_server_has_failed() {
     disk_gate.reached().await;
 
     let fail_the_server = async {
-        let second = raft.rewrite_log().await;
+        let second = Repairs(&raft).rewrite_log().await;
         assert!(matches!(second, Err(raft::RepairError::Busy)), "the first should be pending: {second:?}");
         apply_gate.open();
     };
-    let both = async { tokio::join!(raft.rewrite_log(), fail_the_server) };
+    let both = async { tokio::join!(Repairs(&raft).rewrite_log(), fail_the_server) };
     let (rewritten, ()) = with_timeout("the rewrite", both).await;
     assert!(matches!(rewritten, Err(raft::RepairError::Stopped)), "{rewritten:?}");
     disk_gate.open();
@@ -159,7 +160,7 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
             .await;
         cluster.network.heal();
         let outcome = proposal.await.unwrap();
-        let unknown = outcome == Err(ProposeError::OutcomeUnknown);
+        let unknown = matches!(outcome, Err(ProposeError::OutcomeUnknown { .. }));
         outcomes.push((data, outcome));
         if unknown {
             return outcomes;
@@ -226,7 +227,7 @@ async fn every_call_completes_once_with_accurate_outcome() {
             }
             Err(error) => {
                 assert!(occurrences <= 1, "{data} was applied {occurrences} times after: {error}");
-                assert_eq!(error, ProposeError::OutcomeUnknown);
+                std::assert_matches!(error, ProposeError::OutcomeUnknown { .. });
                 unknown += 1;
             }
         }

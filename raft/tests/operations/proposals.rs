@@ -1,6 +1,5 @@
 //! Submitting without waiting, and proposing in a given term.
 
-use bytes::Bytes;
 use raft::{Config, ProposeError};
 
 use super::start;
@@ -32,12 +31,12 @@ async fn proposal_for_earlier_term_is_rejected() {
     let cluster = Cluster::bootstrapped(&["a", "b"], Config::default()).await;
     let first = cluster.leader().await;
     let term = first.raft.current_metrics().term;
-    first.raft.propose_in_term(term, "kept", Bytes::new()).await.unwrap();
+    first.raft.propose(raft::Proposal::new("kept").in_term(term)).await.unwrap();
     for _ in 0..2 {
         cluster.leader().await.raft.transfer_leadership(None).await.unwrap();
     }
     let leader = cluster.leader().await;
-    let refused = leader.raft.propose_in_term(term, "late", Bytes::new()).await;
+    let refused = leader.raft.propose(raft::Proposal::new("late").in_term(term)).await;
     assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
     leader.raft.barrier().await.unwrap();
     assert_eq!(leader.commands(), ["kept"]);

@@ -64,10 +64,9 @@ fn link_to_a_missing_volume_fails_only_its_store() {
 }
 
 #[test]
-#[allow(deprecated, reason = "wrappers still forward to the earlier name")]
 fn real_file_system_runs_background_work() {
     let (sender, done) = mpsc::channel();
-    StdFileSystem.run_beside(Box::new(move || sender.send(()).unwrap()));
+    StdFileSystem.spawn_background(Box::new(move || sender.send(()).unwrap()));
     done.recv().unwrap();
 }
 

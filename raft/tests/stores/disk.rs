@@ -141,9 +141,8 @@ impl FileSystem for Disk {
         self.has_mounts
     }
 
-    #[allow(deprecated, reason = "a wrapper that knows only the earlier name must still preallocate")]
-    fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
-        self.files.run_beside(work);
+    fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
+        self.files.spawn_background(work);
     }
 }
 

@@ -4,10 +4,11 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft::internals::Pacer;
+use raft::internals::repair::Remains;
 use raft::recovery::{accept_short_log, recover_from_file};
-use raft::repair::Remains;
 use raft::storage::{
-    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Pacer, Recovered, SnapshotStore,
+    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore,
 };
 use raft::{EntryId, LogIndex};
 

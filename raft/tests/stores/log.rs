@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use raft::LogIndex;
 use raft::core::{Entry, LogSummary, Write};
-use raft::storage::{
-    FileSystem, LazyLog, LogReader, LogStore, MemoryLog, Recovered, StorageError, StoredKind,
-};
+use raft::internals::{LazyLog, StoredKind};
+use raft::storage::{FileSystem, LogReader, LogStore, MemoryLog, Recovered, StorageError};
 use raft::testing::{Faults, Operation};
 
 use super::{Disk, Stores, assert_fails, segment, segments_of};

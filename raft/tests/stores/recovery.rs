@@ -4,11 +4,11 @@ use std::io;
 
 use bytes::Bytes;
 use raft::core::{Entry, EntryKind, HardState, SnapshotMeta, Write};
+use raft::internals::repair::Remains;
 use raft::recovery::{
     RECOVERY_TERMS, RecoverError, Recovery, ShortLog, accept_short_log, detach_cluster, last_stored,
     recover_cluster, recover_from_file,
 };
-use raft::repair::Remains;
 use raft::storage::{FileSystem, LogOptions, LogStore, MemoryLog};
 use raft::{
     Checkpoint, ClusterId, Configuration, EntryId, History, Incarnation, LogIndex, Server, SnapshotWriter,

@@ -71,7 +71,7 @@ fn unusable_key_error_gives_the_remedy() {
     for (label, remedy) in [
         ("ENCRYPTED PRIVATE KEY", "-out plain-key.pem"),
         ("PRIVATE KEY", "issue the certificate for a P-256"),
-        ("CERTIFICATE", "the key and the certificate are swapped"),
+        ("CERTIFICATE", "the key and the certificate are not swapped"),
     ] {
         fs::write(&path, format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n")).unwrap();
         let error = read_key(&path).unwrap_err().to_string();

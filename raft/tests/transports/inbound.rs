@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::BytesMut;
 use raft::core::{Features, Response};
-use raft::transport::wire::{
+use raft::internals::wire::{
     AppendEntriesRequest, Call, Header, InstallSnapshotRequest, Limits, Log, RequestFrame,
     RequestPreVoteRequest, ResponseBody, ResponseFrame, TimeFormat,
 };

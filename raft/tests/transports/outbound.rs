@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use raft::core::{Request, Response};
-use raft::transport::wire::{
+use raft::internals::wire::{
     Header, InstallSnapshotResponse, ResponseBody, ResponseFrame, TimeoutNowResponse,
 };
 use raft::transport::{Incoming, SendError, TcpOptions, Transport};

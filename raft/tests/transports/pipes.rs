@@ -6,7 +6,7 @@ use std::pin::Pin;
 
 use bytes::BytesMut;
 use raft::core::Peer;
-use raft::transport::wire::ResponseFrame;
+use raft::internals::wire::ResponseFrame;
 use raft::transport::{Accepted, ByteStream, Handshake, StreamLayer, TcpOptions, TcpTransport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::Mutex;

@@ -1,12 +1,12 @@
 //! Rare encodings and the exact limits of the wire format.
 
 use bytes::{Bytes, BytesMut};
-use raft::transport::wire::{
+use raft::internals::wire::{
     AppendEntriesRequest, Call, Configuration, FrameBuffer, InstallSnapshotResponse, Limits, Log,
     MsgpackError, RequestFrame, ResponseBody, ResponseFrame, Server, TimeFormat, Timestamp, WireError,
     decode_peers,
 };
-use raft::transport::{retell_request, retell_response};
+use raft::internals::{retell_request, retell_response};
 
 fn decode(bytes: &[u8]) -> Result<RequestFrame, WireError> {
     RequestFrame::decode(&Bytes::copy_from_slice(bytes), &Limits::default())

@@ -1,6 +1,7 @@
 //! The identity of a log, which tells a copy from its original once either has committed on its own.
 
-use crate::{ClientWrites, ClusterId, EntryId, Incarnation, LogIndex, ServerId, Term};
+use crate::writes::ClientWrites;
+use crate::{ClusterId, EntryId, Incarnation, LogIndex, ServerId, Term};
 
 /// The number of terms whose marks are kept.
 const TERMS_MAX: usize = 256;

@@ -7,7 +7,6 @@ const RUNS_MAX: usize = 64;
 /// The positions of the writes in a log. Old ones are only counted, so a number may be a range.
 ///
 /// The `raft` crate maintains it. It is not part of the stable API.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
 pub struct ClientWrites {

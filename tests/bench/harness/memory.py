@@ -45,7 +45,7 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     rows = [row(programs, rounds, seconds, *parameters) for parameters in ROWS]
     caption = (
         "Commits per second with an in-memory log and network, against the faster of openraft 0.9.26 and "
-        f"0.10.0-alpha.37: {method(rounds, seconds)}. Workers are the servers' runtime threads. "
+        f"0.10.2: {method(rounds, seconds)}. Workers are the servers' runtime threads. "
         "Errors are default / inline / 0.10 / 0.9."
     )
     header = ["workers", "clients", "default", "ratio", "inline", "ratio", "openraft", "version", "errors"]

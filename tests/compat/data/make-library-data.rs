@@ -68,7 +68,7 @@ async fn lead() -> Result<(Vec<Ledger>, String), server::Error> {
             let is_reconcile =
                 |inputs: &autopilot::core::Inputs| inputs.mode == autopilot::core::Mode::Reconcile;
             let embedded = autopilot.records().await?.into_iter().rfind(|it| is_reconcile(&it.inputs));
-            let round = autopilot.rounds().await?.into_iter().rfind(|it| is_reconcile(&it.record.inputs));
+            let round = autopilot.recorded_rounds().await?.into_iter().rfind(|it| is_reconcile(&it.record.inputs));
             let round = round.ok_or("no round")?;
             let separate = json!({ "inputs": round.record.inputs, "evidence": *round.evidence, "step": round.record.step });
             rounds = format!("{separate}\n{}\n", json!(*embedded.ok_or("no round")?));

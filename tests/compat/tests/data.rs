@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use autopilot::core::{Evidence, Record};
+use autopilot::core::Record;
 use autopilot_node::Node;
 use autopilot_node::config::AgentConfig;
 use flate2::read::GzDecoder;
@@ -133,10 +133,14 @@ fn decode_whole<T: Serialize + DeserializeOwned>(text: &str) -> T {
     decoded
 }
 
-fn decode_round(line: &str) -> (Record, Option<Evidence>) {
+/// Also returns whether the evidence is stored beside the other inputs, as it is today.
+fn decode_round(line: &str) -> (Record, bool) {
     let round: Value = serde_json::from_str(line).expect("JSON");
-    let record = json!({ "inputs": round["inputs"], "step": round["step"] });
-    (decode_whole(&record.to_string()), decode_whole(&round["evidence"].to_string()))
+    let record = json!({ "inputs": round["inputs"], "evidence": round["evidence"], "step": round["step"] });
+    match round["evidence"].is_null() {
+        true => (serde_json::from_value(record).expect("a known format"), false),
+        false => (decode_whole(&record.to_string()), true),
+    }
 }
 
 fn children(dir: &Path) -> Vec<PathBuf> {
@@ -250,7 +254,7 @@ fn recorded_rounds_are_read_whole() {
         let readers = files.map(|file| BufReader::new(GzDecoder::new(File::open(file).expect("the rounds"))));
         // The newest file is unfinished.
         let lines = readers.flat_map(|reader| reader.lines().map_while(Result::ok));
-        assert!(lines.filter_map(|line| decode_round(&line).1).count() > 0, "{name}");
+        assert!(lines.filter(|line| decode_round(line).1).count() > 0, "{name}");
     }
 }
 
@@ -407,7 +411,7 @@ fn both_sides_of_a_recovery_open() {
         let dir = unpack(name);
         let [_, lost, _] = ["n1", "n2", "n3"].map(|id| {
             let text = fs::read_to_string(dir.path().join(id).join("rebuilds")).expect("the record");
-            decode_whole::<raft::repair::Record>(&text)
+            decode_whole::<raft::internals::repair::Record>(&text)
         });
         let (ancestor, successor) = lost.superseded.expect("n2 has met its successor");
         assert_eq!(successor.generations_after(ancestor), Some(1));
@@ -479,7 +483,7 @@ fn fence_and_unconfirmed_address_keep_their_meaning() {
         let read = |file| fs::read_to_string(dir.path().join("fenced").join(file)).expect("the file");
         decode_whole::<raft::fence::Record>(&read("n1/fence"));
         // The placeholder for a rollback to 0.1.2 must not become a second fence.
-        let record: raft::repair::Record = decode_whole(&read("n1/rebuilds"));
+        let record: raft::internals::repair::Record = decode_whole(&read("n1/rebuilds"));
         assert!(record.superseded.is_some_and(|(own, other)| other == own.successor(0)));
         let mut agent = fork_agent(&dir, "fenced", "n1");
         agent.start(&[]);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::capacity::{Capacity, CapacityConfig};
-use autopilot::core::requests::{Request, Response};
 use autopilot::health::MemberReport;
+use autopilot::internals::requests::{Request, Response};
 use autopilot::membership::Configuration;
 use autopilot::plan::{Decision, DryRunPlan};
 use autopilot::{Finding, Overrides, RequestError, ServerAddress, ServerId, State};

@@ -1,6 +1,6 @@
 //! The events, and the times between them.
 
-use autopilot::core::requests::Request;
+use autopilot::internals::requests::Request;
 
 use crate::scaler::{Boot, Size};
 

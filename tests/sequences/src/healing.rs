@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use autopilot::ServerId;
-use autopilot::core::requests::Request;
+use autopilot::internals::requests::Request;
 use autopilot::membership::Configuration;
 use autopilot::overrides::OverrideRequest;
 

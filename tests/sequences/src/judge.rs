@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use autopilot::core::requests::{Request, Response};
+use autopilot::internals::requests::{Request, Response};
 use autopilot::membership::Configuration;
 use autopilot::overrides::{LeaveResponse, OverrideRequest};
 use autopilot::{Overrides, Reason, ServerId};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use autopilot::core::requests::Request;
+use autopilot::internals::requests::Request;
 use autopilot::membership::Configuration;
 use autopilot::{ServerAddress, ServerId};
 

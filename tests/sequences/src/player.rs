@@ -6,7 +6,7 @@ mod scaling;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use autopilot::core::requests::{Request, Response};
+use autopilot::internals::requests::{Request, Response};
 use autopilot::overrides::{LeaveResponse, OverrideRequest};
 use autopilot::{ServerAddress, ServerId};
 

@@ -21,8 +21,6 @@ const SLOW_TERMINATION: Duration = Duration::from_secs(120);
 const NOTICED_AFTER: Duration = Duration::from_secs(9);
 /// After how long the voters must have followed the last event.
 const REACTION: Duration = Duration::from_secs(30);
-const LISTED_UNTIL: &str = "autopilot.listed-until";
-
 /// Whether the operator states how many servers there should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
@@ -142,7 +140,7 @@ impl Scaler {
     /// scaler to see.
     pub(crate) fn listed_unseen(&self, state: &State) -> Vec<ServerId> {
         let has_cause = |id: &ServerId| self.were_missing.contains(id) || self.had_surplus;
-        let listed = state.servers.values().filter(|it| it.details.contains_key(LISTED_UNTIL));
+        let listed = state.servers.values().filter(|it| it.listed_until.is_some());
         listed.map(|it| it.id.clone()).filter(has_cause).collect()
     }
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use autopilot::capacity::{Capacity, CapacityConfig};
 use autopilot::config::VoterFloor;
-use autopilot::core::requests::{Request, Response};
 use autopilot::error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError};
 use autopilot::health::MemberReport;
+use autopilot::internals::requests::{Request, Response};
 use autopilot::ledger::{Ledger, LedgerStateMachine, StoredLedger};
 use autopilot::overrides::Actor;
 use autopilot::plan::{Decision, DryRunPlan};
@@ -254,7 +254,7 @@ impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
             let _ = (
                 it.audit().await,
                 it.ledger().await,
-                it.rounds().await,
+                it.recorded_rounds().await,
                 it.preview(config(self.setup), None).await,
             );
             let _ = it.add_audit_note("note", "");

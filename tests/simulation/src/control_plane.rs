@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot::core::Inputs;
-use autopilot::core::requests::{self, Permit, Request, RequestSequence};
-use autopilot::core::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
+use autopilot::internals::requests::{self, Permit, Request, RequestSequence};
+use autopilot::internals::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
 use autopilot::plan::{Action, Plan};
 use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, ServerId, State, Step};
 use raft::Time;

@@ -346,7 +346,11 @@ impl Disk {
         let corrupted = files.is_corrupted();
         let state = match files.start(random, id) {
             Ok(state) => state,
-            Err(error @ (StorageError::Corrupt { .. } | StorageError::Foreign { .. })) if corrupted => {
+            Err(
+                error @ (StorageError::Corrupt { .. }
+                | StorageError::ShortLog { .. }
+                | StorageError::Foreign { .. }),
+            ) if corrupted => {
                 return Ok(StartOutcome::Corrupt(error));
             }
             Err(error) => return Err(format!("{id} fails to start: {error}")),

@@ -103,7 +103,7 @@ pub struct Rebuild {
     /// When the current step times out.
     pub deadline: Time,
     /// The steps that remain; `None` until a first barrier has shown whether the cluster commits.
-    pub plan: Option<raft::repair::RebuildPlan>,
+    pub plan: Option<raft::internals::repair::RebuildPlan>,
     /// The leader's last index before the barrier that is in progress.
     pub barrier: Option<LogIndex>,
     /// The state of the source, once it is fetched.
@@ -164,17 +164,17 @@ pub struct SimServer {
     /// corrupt the state (zero if none).
     pub recent_hashes: BTreeMap<EntryId, (u64, u64)>,
     /// The repair core of the running process.
-    pub repair: Option<raft::repair::Repair>,
+    pub repair: Option<raft::internals::repair::Repair>,
     /// What that core has stored.
-    pub repair_record: raft::repair::Record,
+    pub repair_record: raft::internals::repair::Record,
     /// Whether it refuses commands and reads, and sends no snapshots, because its state has diverged.
     pub is_quarantined: bool,
-    /// Whether it is [blocked](raft::repair::Blocked).
+    /// Whether it is [blocked](raft::internals::repair::Blocked).
     pub is_blocked: bool,
     /// That of the running process.
     pub election_timeout: std::time::Duration,
     /// The attempts to repair its data, while that keeps it from starting.
-    pub rejoin: Option<raft::repair::RejoinAttempts>,
+    pub rejoin: Option<raft::internals::repair::RejoinAttempts>,
     /// The rebuild in progress.
     pub rebuild: Option<Rebuild>,
     /// Whether that rebuild has paused the state machine.
@@ -251,7 +251,7 @@ impl SimServer {
             state_machine: StateMachine::default(),
             recent_hashes: BTreeMap::new(),
             repair: None,
-            repair_record: raft::repair::Record::default(),
+            repair_record: raft::internals::repair::Record::default(),
             is_quarantined: false,
             is_blocked: false,
             election_timeout: std::time::Duration::ZERO,

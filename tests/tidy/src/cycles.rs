@@ -140,11 +140,6 @@ fn nodes_in_cycles(mut remaining: BTreeMap<&str, Vec<&str>>) -> Vec<String> {
 pub(crate) fn product_sources(dir: &str) -> Vec<Source> {
     let mut sources = files(dir, ".rs");
     sources.retain(|source| !source.is_test());
-    // `deprecated.rs` only defines old names for the items of the modules that re-export it.
-    sources
-        .iter_mut()
-        .filter(|source| source.path.ends_with("/deprecated.rs"))
-        .for_each(|source| source.text.clear());
     sources
 }
 
@@ -178,15 +173,6 @@ fn files_have_no_import_cycles() {
         let cycles = cycles(&sources);
         assert!(cycles.is_empty(), "import cycle in {dir}:\n{}", cycles.join("\n"));
     }
-}
-
-/// Part of `compat` lies below the core and part above it, so neither folder alone would show a cycle.
-#[test]
-fn autopilot_core_and_compat_have_no_import_cycles() {
-    let mut sources = product_sources("autopilot/src/core");
-    sources.extend(product_sources("autopilot/src/compat"));
-    let cycles = cycles(&sources);
-    assert!(cycles.is_empty(), "import cycle:\n{}", cycles.join("\n"));
 }
 
 #[test]

@@ -55,6 +55,7 @@ const LAYERS: &[Layer] = &[
             "bytes",
             "crc32fast",
             "p256",
+            "raft_files",
             "rcgen",
             "ring",
             "serde",
@@ -71,7 +72,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         path: "autopilot/src/model",
         crates: &["raft_types", "serde", "serde_json", "thiserror", "humantime"],
-        modules: &["model", "compat", "config", "Config"],
+        modules: &["model", "config", "Config"],
     },
     Layer {
         path: "autopilot/src/promoter",
@@ -81,13 +82,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         path: "autopilot/src/core",
         crates: &["raft_types", "serde", "serde_json", "humantime"],
-        modules: &["model", "promoter", "config", "compat", "core", "notes", "Config"],
-    },
-    Layer {
-        path: "autopilot/src/compat",
-        crates: &["raft_types", "serde", "serde_json", "humantime"],
-        // The deprecated names refer to every module.
-        modules: &["*"],
+        modules: &["model", "promoter", "config", "core", "notes", "Config"],
     },
     Layer {
         path: "autopilot/src/ports.rs",
@@ -203,9 +198,7 @@ fn layers_import_only_lower_layers() {
                 }
             }
             for module in used_modules(&code, depth(&source.path)) {
-                // A module re-exports the deprecated names of its own items.
-                let is_alias = module == "compat" || module == "deprecated";
-                if !is_alias && !layer.modules.contains(&"*") && !layer.modules.contains(&module.as_str()) {
+                if !layer.modules.contains(&"*") && !layer.modules.contains(&module.as_str()) {
                     violations.push(format!("{} uses crate::{module}", source.path));
                 }
             }
@@ -218,13 +211,7 @@ fn layers_import_only_lower_layers() {
 #[test]
 fn pure_cores_use_no_async_clocks_or_io() {
     let mut violations = Vec::new();
-    for dir in [
-        "raft/src/core",
-        "autopilot/src/compat",
-        "autopilot/src/core",
-        "autopilot/src/promoter",
-        "promoter-plugins/src",
-    ] {
+    for dir in ["raft/src/core", "autopilot/src/core", "autopilot/src/promoter", "promoter-plugins/src"] {
         for source in product_sources(dir) {
             // That variant is an error, and not the port of the same name.
             let code = source.code().replace("RequestError::Cluster", "");

@@ -28,7 +28,7 @@ pub(crate) const ORDERS: &[(&str, &[&str])] = &[
             "server",
             "node",
             "testing",
-            "compat",
+            "internals",
         ],
     ),
 ];
@@ -103,11 +103,7 @@ fn violations(dir: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
     let aliases = Aliases::read(&root, &root_file.code());
     let rank = |path: &[String]| {
         let position = |name: &String| order.iter().position(|listed| listed == name);
-        match path.strip_prefix(root.as_slice())? {
-            // A part of `compat` ranks with the folder of the same name.
-            [compat, part, ..] if compat == "compat" => position(part).or_else(|| position(compat)),
-            below => position(below.first()?),
-        }
+        position(path.strip_prefix(root.as_slice())?.first()?)
     };
     let mut found = Vec::new();
     for (position, name) in order.iter().enumerate() {
@@ -127,8 +123,6 @@ fn violations(dir: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
                 |path: ModulePath| if rank(&path).is_some() { vec![path] } else { aliases.targets(&path) };
             used = used.into_iter().flat_map(resolve).collect();
         }
-        // A module re-exports the deprecated names of its own items.
-        used.retain(|path| !path.iter().any(|name| name == "deprecated"));
         let later = used.iter().filter(|path| rank(path) > Some(own));
         found.extend(later.map(|path| format!("{} uses {}", source.path, path.join("::"))));
     }

@@ -18,11 +18,8 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
             server.name
         );
     }
-    if matches!(finding.code.as_str(), "surplus-servers" | "size-too-small") {
-        finding.text = finding
-            .text
-            .replace("`autopilot leave` on", "`etcdctl member remove` for")
-            .replace("set-config ", "");
+    if let Some(remedy) = &finding.remedy {
+        finding.text = remedy.text("`etcdctl member remove` for", "--wanted-servers");
     }
     if finding.code == "not-readmitted" {
         finding.text += " as a new learner with an empty data directory, because etcd refuses the data of a removed member";
@@ -96,7 +93,7 @@ mod tests {
 
     #[test]
     fn running_voter_gets_etcd_specific_remedy() {
-        let state = Round::run(&Situation::new("a").voter("b").inputs, &StablePromoter).state;
+        let state = Round::decide(&Situation::new("a").voter("b").inputs, &StablePromoter).state;
         let text = |code| {
             adapt(&Finding::new(code, "drain it").about(autopilot::ServerId::from("b")), &state)
                 .expect(code)

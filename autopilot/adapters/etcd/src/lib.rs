@@ -77,7 +77,6 @@
 
 // Ordered from the lowest layer up.
 mod client;
-mod compat;
 mod error;
 mod notes;
 mod options;
@@ -97,7 +96,6 @@ mod policy;
 mod watcher;
 
 pub use cluster::EtcdCluster;
-pub use compat::*;
 pub use error::OptionsError;
 pub use member_metrics::Database;
 pub use options::Options;

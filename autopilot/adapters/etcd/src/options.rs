@@ -5,22 +5,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::input::{self, Kind, pem};
-use autopilot::redact;
+use raft_files::redact;
+use raft_files::{Kind, pem};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{CertificateError, Error as TlsError};
 use ureq::http::Uri;
-use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 use crate::error::OptionsError;
 
 /// Before OpenSSL 3.2, `openssl x509 -req` issues version 1 unless there is an extension. rustls rejects that.
 const OLD_CERTIFICATE: &str = "only X.509 version 3 certificates are supported; issue it again with an extension: \
                                `openssl x509 -req -extfile <(echo extendedKeyUsage=clientAuth) ...`";
-
-const MALFORMED_PEM: &str = "a PEM section is damaged";
 
 /// Connection options for etcd: endpoints, TLS and authentication. Start with [`Options::new`].
 #[derive(Clone)]
@@ -103,7 +100,7 @@ impl Options {
         let (Some((name, _)), Some(file)) = (&self.user, &self.password_file) else {
             return Ok(self.user.clone());
         };
-        let text = input::read_text(file, Kind::Secret).map_err(|error| OptionsError::File {
+        let text = raft_files::read_text(file, Kind::Secret).map_err(|error| OptionsError::File {
             file: redact::password_file(file),
             problem: error.to_string(),
         })?;
@@ -113,8 +110,8 @@ impl Options {
     /// Returns the contents of the TLS files, to detect a change.
     pub(crate) fn tls_files(&self) -> Vec<Option<Vec<u8>>> {
         let client_files = self.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
-        let files = self.authority.iter().chain(client_files).filter(|file| !input::is_stream(file));
-        files.map(|file| input::read(file, Kind::Pem).ok()).collect()
+        let files = self.authority.iter().chain(client_files).filter(|file| !raft_files::is_stream(file));
+        files.map(|file| raft_files::read(file, Kind::Pem).ok()).collect()
     }
 
     pub(crate) fn tls(&self) -> Result<TlsConfig, OptionsError> {
@@ -143,36 +140,30 @@ fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
 }
 
 /// Reads a PEM file. `kind` describes it in an error.
-fn read(file: &Path, kind: &str) -> Result<Vec<u8>, OptionsError> {
-    let bytes = input::read(file, Kind::Pem)
+fn read(file: &Path, kind: &str) -> Result<String, OptionsError> {
+    let text = raft_files::read_text(file, Kind::Pem)
         .map_err(|error| OptionsError::File { file: redact::file(file, kind), problem: error.to_string() })?;
-    if let Some(warning) = pem::warning(file, &bytes) {
+    if let Some(warning) = pem::warning(file, &text) {
         // The watcher has no log.
         eprintln!("Warning: {warning}");
     }
-    Ok(bytes)
+    Ok(text)
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> {
-    let text = pem::certificates(&read(file, "certificate file")?)
+    let found = pem::certificates(&read(file, "certificate file")?)
         .map_err(|problem| unusable(file, &format!("no PEM certificate found: {problem}")))?;
-    let mut found = Vec::new();
-    for item in parse_pem(text.as_bytes()) {
-        // The parser's error quotes the offending line, which can be a whole key.
-        if let PemItem::Certificate(certificate) = item.map_err(|_| unusable(file, &MALFORMED_PEM))? {
-            found.push(certificate);
-        }
-    }
-    Ok(found)
+    Ok(found.iter().map(|der| Certificate::from_der(der).to_owned()).collect())
 }
 
 fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> {
     let chain = certificates(certificate)?;
-    let text = pem::key(&read(key, "key file")?)
-        .map_err(|problem| unusable(key, &format!("no PEM private key found: {problem}")))?;
-    let private_key = PrivateKey::from_pem(text.as_bytes()).map_err(|_| unusable(key, &MALFORMED_PEM))?;
-    // Check the key now. The HTTP client would fail only on its first request.
-    let der = PrivateKeyDer::try_from(private_key.der().to_vec()).map_err(|error| unusable(key, &error))?;
+    let text = read(key, "key file")?;
+    let der =
+        pem::key(&text).map_err(|problem| unusable(key, &format!("no PEM private key found: {problem}")))?;
+    // The HTTP client takes a key only as PEM, and would check it only in its first request.
+    let private_key =
+        PrivateKey::from_pem(text.as_bytes()).map_err(|_| unusable(key, &pem::Problem::Malformed))?;
     CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(
         |error| match error {
             TlsError::InconsistentKeys(_) => {

@@ -112,7 +112,7 @@ mod tests {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
         let inputs = Situation::new("a").voter("b").nonvoter("c").nonvoter("d").nonvoter("e").inputs;
         let config = autopilot::Config::default();
-        let mut state = Round::run(&inputs, &policy).state;
+        let mut state = Round::decide(&inputs, &policy).state;
         for (server, zone) in state.servers.values_mut().zip(["east", "west", "east", "north"]) {
             std::sync::Arc::make_mut(&mut server.meta).insert(ZONE.to_owned(), zone.to_owned());
         }
@@ -120,7 +120,7 @@ mod tests {
             now: inputs.now + Duration::from_secs(60),
             config: &config,
             state: &state,
-            hand: &inputs.hand,
+            overrides: &inputs.overrides,
         };
         let chosen: Vec<_> =
             policy.changes(&input).promotions.into_iter().map(|promotion| promotion.server).collect();
@@ -138,7 +138,7 @@ mod tests {
         let (server, lasts) = (Some("c".into()), Duration::from_secs(600));
         let window =
             OverrideRequest::Schedule { server, starts_in: Duration::ZERO, lasts, why: String::new() };
-        held.inputs.hand.apply(window, &Actor::REQUESTER, held.inputs.now).expect("a valid window");
+        held.inputs.overrides.apply(window, &Actor::REQUESTER, held.inputs.now).expect("a valid window");
         assert!(!promotes(&held));
     }
 
@@ -147,7 +147,7 @@ mod tests {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
         let inputs = Situation::new("a").voter("b").voter("c").nonvoter("d").inputs;
         let config = autopilot::Config::default();
-        let mut state = Round::run(&inputs, &policy).state;
+        let mut state = Round::decide(&inputs, &policy).state;
         for (dead_for, last_contact, version, promotions) in
             [(29, 30, "3.5.24", 0), (30, 29, "3.5.24", 0), (30, 30, "3.5.24", 1), (30, 30, "3.5.19", 0)]
         {
@@ -157,7 +157,7 @@ mod tests {
             dead.version = version.into();
             dead.stats.last_contact = Some(Duration::from_secs(last_contact));
             let now = inputs.now + Duration::from_secs(dead_for);
-            let input = PromoterInput { now, config: &config, state: &state, hand: &inputs.hand };
+            let input = PromoterInput { now, config: &config, state: &state, overrides: &inputs.overrides };
             assert_eq!(policy.changes(&input).promotions.len(), promotions, "{dead_for} s, {version}");
         }
     }

@@ -1,5 +1,5 @@
-//! Autopilot for servers that embed openraft: 0.9 with the feature `v0-9`, and 0.10.0-alpha.37 with `v0-10`.
-//! Without either, this crate is empty. For a stable 0.10, depend on `autopilot-openraft-stable` instead.
+//! Autopilot for servers that embed openraft: 0.9 with the feature `v0-9`, and 0.10.2 or later with `v0-10`.
+//! Without either, this crate is empty. On 0.10, the type configuration must keep the default `Membership` and `MembershipEdit`.
 //! openraft is compiled only with one of these features, which keeps other builds of the workspace fast.
 //!
 //! Pass `OpenRaftCluster::new(raft)` to `Autopilot::builder`, and its `leadership()` to `supervise`. The `heal`

@@ -1,5 +1,4 @@
 //! Tests autopilot's openraft adapter on real servers of openraft 0.9 and 0.10, with in-memory stores and network.
-//! The package in `stable/` runs the tests of 0.10 on a stable release.
 #![allow(clippy::disallowed_methods, reason = "tests start tasks")]
 
 #[cfg(feature = "v0-9")]

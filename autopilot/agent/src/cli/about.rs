@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use autopilot_node::config::{ConfigError, redact_usage_error};
+use autopilot_node::config::ConfigError;
+use autopilot_node::internals::redact_usage_error;
 use autopilot_node::process;
 use clap::{Args, Command, FromArgMatches};
 use serde::Deserialize;
@@ -86,7 +87,7 @@ mod tests {
 
     use super::super::fake_server::FakeServer;
     use super::*;
-    use autopilot_node::security::ca::{self, write};
+    use autopilot_node::internals::security::ca::{self, write};
 
     #[test]
     fn info_groups_statistics() {

@@ -3,16 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use autopilot::input::{self, Kind, pem};
-use autopilot::redact;
-use autopilot_node::security::Secret;
-use autopilot_operator::typed;
+use autopilot_node::internals::security::Secret;
+use autopilot_operator::internals;
 use clap::Args;
 use parking_lot::Mutex;
 use raft::transport::tls::crypto_provider;
-use raft::transport::tls::rustls::pki_types::PrivateKeyDer;
 use raft::transport::tls::rustls::sign::CertifiedKey;
-use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+use raft_files::redact;
+use raft_files::{Kind, pem};
+use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 /// TLS and token flags, with the same names and environment variables as in Consul.
 #[derive(Debug, Clone, Default, Args)]
@@ -45,7 +44,7 @@ fn parse_secret(text: &str) -> Result<Secret, String> {
     if name.starts_with('-') && name.bytes().all(|byte| byte == b'-' || byte.is_ascii_lowercase()) {
         return Err("expected a token, but this looks like a flag".to_owned());
     }
-    Ok(Secret::new(typed::plain(text)))
+    Ok(Secret::new(internals::plain(text)))
 }
 
 /// Credentials resolved from flags and environment variables.
@@ -100,11 +99,11 @@ fn read_all(ca_file: &Path, identity_files: Option<&(PathBuf, PathBuf)>) -> Opti
     if files.iter().any(|file| !can_be_read_again(file)) {
         return None;
     }
-    files.into_iter().map(|file| input::read(file, Kind::Pem).ok().map(|bytes| bytes.to_vec())).collect()
+    files.into_iter().map(|file| raft_files::read(file, Kind::Pem).ok().map(|bytes| bytes.to_vec())).collect()
 }
 
 fn can_be_read_again(file: &Path) -> bool {
-    !input::is_stream(file) && !input::is_descriptor(file)
+    !raft_files::is_stream(file) && !raft_files::is_descriptor(file)
 }
 
 impl Credentials {
@@ -139,7 +138,7 @@ pub(super) fn env_var(name: &str) -> Option<String> {
     ["AUTOPILOT", "CONSUL"]
         .into_iter()
         .filter_map(lookup)
-        .map(|value| typed::plain(&value).to_owned())
+        .map(|value| internals::plain(&value).to_owned())
         .find(|value| !value.is_empty())
 }
 
@@ -208,8 +207,8 @@ fn unreadable(file: &Path, kind: &str, error: &std::io::Error) -> FileError {
 
 fn read_token(file: &Path) -> Result<Secret, FileError> {
     let text =
-        input::read_text(file, Kind::Secret).map_err(|error| unreadable(file, "token file", &error))?;
-    match typed::plain(&text) {
+        raft_files::read_text(file, Kind::Secret).map_err(|error| unreadable(file, "token file", &error))?;
+    match internals::plain(&text) {
         "" => Err(file_error(file, "it is empty")),
         token if token.contains(['\n', '\r']) => {
             Err(file_error(file, "it has several lines, but should hold only the token"))
@@ -218,35 +217,29 @@ fn read_token(file: &Path) -> Result<Secret, FileError> {
     }
 }
 
-fn read_pem(file: &Path, kind: &str) -> Result<Vec<u8>, FileError> {
-    let bytes = input::read(file, Kind::Pem).map_err(|error| unreadable(file, kind, &error))?;
-    if let Some(warning) = pem::warning(file, &bytes) {
+fn read_pem(file: &Path, kind: &str) -> Result<String, FileError> {
+    let text = raft_files::read_text(file, Kind::Pem).map_err(|error| unreadable(file, kind, &error))?;
+    if let Some(warning) = pem::warning(file, &text) {
         eprintln!("Warning: {warning}");
     }
-    Ok(bytes)
+    Ok(text)
 }
 
 /// Reads the certificates in a PEM file, and fails if there is none.
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
-    let bytes = read_pem(file, "certificate file")?;
-    let text = pem::certificates(&bytes)
+    let found = pem::certificates(&read_pem(file, "certificate file")?)
         .map_err(|problem| file_error(file, &format!("no PEM certificate: {problem}")))?;
-    let certificates = parse_pem(text.as_bytes()).map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => Ok(certificate),
-        _ => Err(file_error(file, "a certificate in it is damaged")),
-    });
-    certificates.collect()
+    Ok(found.iter().map(|der| Certificate::from_der(der).to_owned()).collect())
 }
 
 fn load_client_cert(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
     let chain = certificates(certificate)?;
-    let bytes = read_pem(key, "key file")?;
-    let text =
-        pem::key(&bytes).map_err(|problem| file_error(key, &format!("no PEM private key: {problem}")))?;
-    let damaged = || file_error(key, "the key is damaged");
-    let private_key = PrivateKey::from_pem(text.as_bytes()).map_err(|_| damaged())?;
-    // The HTTP client would notice a mismatch only in its first request, and not name the files.
-    let der = PrivateKeyDer::try_from(private_key.der().to_vec()).map_err(|_| damaged())?;
+    let text = read_pem(key, "key file")?;
+    let der =
+        pem::key(&text).map_err(|problem| file_error(key, &format!("no PEM private key: {problem}")))?;
+    // The HTTP client takes a key only as PEM. It would notice a mismatch only in its first request, and not name the files.
+    let private_key =
+        PrivateKey::from_pem(text.as_bytes()).map_err(|_| file_error(key, "the key is damaged"))?;
     CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(
         |error| file_error(key, &format!("it does not work with {}: {error}", certificate.display())),
     )?;

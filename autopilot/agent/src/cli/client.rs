@@ -3,13 +3,13 @@
 use std::io::{self, ErrorKind, Read};
 use std::time::{Duration, Instant};
 
-use autopilot::redact;
-use autopilot_node::address::{Address, HTTP_PORT};
-use autopilot_node::headers::TOKEN;
-use autopilot_node::security::Secret;
+use autopilot_node::internals::address::{Address, HTTP_PORT};
+use autopilot_node::internals::headers::TOKEN;
+use autopilot_node::internals::security::Secret;
 use autopilot_operator::http::params::encode;
-use autopilot_operator::typed;
+use autopilot_operator::internals;
 use raft::transport::tls::rustls::{self, CertificateError};
+use raft_files::redact;
 use serde::de::DeserializeOwned;
 use ureq::tls::TlsConfig;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
@@ -167,7 +167,7 @@ impl Request {
             url.push_str(name);
             if let Some(value) = value {
                 url.push('=');
-                url.push_str(&encode(value, ""));
+                url.push_str(&encode(value));
             }
         }
         url
@@ -530,7 +530,7 @@ fn normalize_address(text: &str, tls: bool) -> Result<String, RequestError> {
     let invalid =
         |problem: String| RequestError::Address { address: shown.clone(), problem: redact::text(&problem) };
     // Go programs, including Consul, treat an address without a host as localhost.
-    let port = typed::plain(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
+    let port = internals::plain(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
     let localhost = port.map(|port| format!("127.0.0.1:{port}"));
     let address = Address::parse(localhost.as_deref().unwrap_or(text), HTTP_PORT);
     let address = address.map_err(|error| invalid(error.to_string()))?;
@@ -591,7 +591,7 @@ mod tests {
 
     #[test]
     fn unreachable_error_names_the_address() {
-        let address = autopilot_node::testing::support::unused_address().to_string();
+        let address = autopilot_node::internals::support::unused_address().to_string();
         let client = Client::new(&address, Duration::from_secs(60)).expect("a client");
         let error = client.send(&Request::new(Method::Get, "/status/leader")).expect_err("port is closed");
         assert!(matches!(error, RequestError::Unreachable { .. }), "{error:?}");

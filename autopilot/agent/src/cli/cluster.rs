@@ -1,6 +1,6 @@
 //! The `join`, `leave` and `force-leave` subcommands.
 
-use autopilot_node::address;
+use autopilot_node::internals::address;
 use autopilot_operator::Names;
 use autopilot_operator::api::autopilot::Stop;
 use autopilot_operator::http::params::encode;
@@ -47,7 +47,7 @@ fn join_via(client: &Client, addresses: &[String], format: Format) -> Result<Out
     let mut joined = 0;
     let mut first_error = None;
     for target in targets.concat() {
-        let request = Request::new(Method::Put, format!("/agent/join/{}", encode(&target, ":[]")));
+        let request = Request::new(Method::Put, format!("/agent/join/{}", encode(&target)));
         match client.fetch(&request) {
             Ok(_) => joined += 1,
             Err(error) => {
@@ -127,7 +127,7 @@ fn force_leave_via(
     prune: bool,
     format: Format,
 ) -> Result<Outcome, CommandError> {
-    let path = format!("/agent/force-leave/{}", encode(node, ""));
+    let path = format!("/agent/force-leave/{}", encode(node));
     let body = client.fetch(&Request::new(Method::Put, path).flag("prune", prune))?;
     let result = if prune { "is marked as left and pruned" } else { "is marked as left" };
     Ok(Outcome::from_response(format, &body, format!("{} {result}", sanitize(node))))
@@ -148,7 +148,7 @@ mod tests {
 
     fn join(addresses: &[&str]) -> (Result<Outcome, CommandError>, Vec<String>) {
         let fake = FakeServer::start(|request| {
-            if request.target.ends_with("bad:1") { (500, "no route".into()) } else { (200, String::new()) }
+            if request.target.ends_with("bad%3A1") { (500, "no route".into()) } else { (200, String::new()) }
         });
         let addresses: Vec<String> = addresses.iter().map(|address| (*address).to_owned()).collect();
         (join_via(&fake.client(), &addresses, Format::Pretty), fake.requests())
@@ -161,7 +161,7 @@ mod tests {
             outcome.expect("joined"),
             Outcome::line("Successfully joined cluster by contacting 2 nodes.")
         );
-        assert_eq!(requests, ["PUT /v1/agent/join/10.0.0.2:8301", "PUT /v1/agent/join/[::1]:2"]);
+        assert_eq!(requests, ["PUT /v1/agent/join/10.0.0.2%3A8301", "PUT /v1/agent/join/%5B%3A%3A1%5D%3A2"]);
         let (outcome, requests) = join(&["a:1", "10.0.0.256"]);
         let error = outcome.expect_err("a mistyped address").to_string();
         assert!(error.starts_with("\"10.0.0.256\" is not a gossip address"), "{error}");

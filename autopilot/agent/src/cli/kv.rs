@@ -5,11 +5,11 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use autopilot::input::{self, Kind};
-use autopilot_operator::http::params::encode;
+use autopilot_operator::http::params::encode_path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
+use raft_files::Kind;
 
 use super::kv_json::{self, ExportArgs, ImportArgs};
 use super::render::{json, sanitize};
@@ -128,7 +128,7 @@ pub(crate) fn run(command: &KvCommand) -> Result<Outcome, CommandError> {
 
 /// The path of a key, without leading slashes as in Consul's command line.
 pub(super) fn path(key: &str) -> String {
-    format!("/kv/{}", encode(key.trim_start_matches('/'), "/"))
+    format!("/kv/{}", encode_path(key.trim_start_matches('/')))
 }
 
 /// Control characters in keys are replaced only on a terminal.
@@ -216,14 +216,16 @@ fn detailed(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, CommandError> {
 /// Returns the bytes to store. They are opaque, so a file is never converted.
 fn value(args: &PutArgs) -> Result<Vec<u8>, CommandError> {
     let value = match data::file(&args.value) {
-        Some(file) => input::read(file, Kind::Value).map_err(|error| CommandError::input(file, error))?,
+        Some(file) => {
+            raft_files::read(file, Kind::Value).map_err(|error| CommandError::input(file, error))?
+        }
         None => args.value.clone().into_bytes(),
     };
     if !args.base64 {
         return Ok(value);
     }
     let invalid = |problem| CommandError::Base64 { what: data::name(&args.value), problem };
-    let text = input::format::decode(value).map_err(|error| invalid(error.to_string()))?;
+    let text = raft_files::decode(&value).map_err(|error| invalid(error.to_string()))?;
     // The `base64` command wraps its lines.
     STANDARD
         .decode(text.lines().map(str::trim).collect::<String>())

@@ -4,9 +4,9 @@
 
 use std::io;
 
-use autopilot::input::Kind;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
+use raft_files::Kind;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -111,7 +111,7 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
 /// Checks every entry as the server would, so that a bad file writes nothing.
 fn parse(data: &str, prefix: &str) -> Result<Vec<ExportedEntry>, String> {
     let entries: Vec<ImportedEntry> = serde_json::from_str(data.trim_start_matches('\u{feff}'))
-        .map_err(|error| autopilot::redact::text(&error.to_string()))?;
+        .map_err(|error| raft_files::redact::text(&error.to_string()))?;
     let prefix = prefix.trim_matches('/');
     let check = |(at, entry): (usize, ImportedEntry)| {
         let ImportedEntry { key, flags, value, namespace, partition, .. } = entry;

@@ -4,12 +4,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use autopilot::redact;
-use autopilot_node::address::{AddressError, GOSSIP_PORT};
 use autopilot_node::backup::ArchiveError;
 use autopilot_node::config::ConfigError;
-use autopilot_node::security::ca::MakeError;
+use autopilot_node::internals::address::{AddressError, GOSSIP_PORT};
+use autopilot_node::internals::security::ca::MakeError;
 use clap::ValueEnum;
+use raft_files::redact;
 
 use super::client::RequestError;
 use super::render;

@@ -6,7 +6,6 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use autopilot::input;
 use rustix::fs::{AtFlags, CWD};
 
 fn stdout() -> io::Result<File> {
@@ -25,7 +24,7 @@ pub(crate) fn is_stdout(path: &Path) -> bool {
 
 /// Returns whether `path` is written in place, and cannot be renamed or replaced.
 pub(crate) fn is_stream(path: &Path) -> bool {
-    input::is_descriptor(path)
+    raft_files::is_descriptor(path)
         || is_stdout(path)
         || path.metadata().is_ok_and(|file| file.file_type().is_fifo() || file.file_type().is_char_device())
 }

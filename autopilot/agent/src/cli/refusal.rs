@@ -1,6 +1,6 @@
 //! Classifies a server's errors. Consul's API has no error codes, so this module reads their text for all commands.
 
-use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
+use autopilot_operator::internals::MAY_HAVE_BEEN_MADE;
 
 /// What an error response means, beyond its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,8 @@
 //! This module only formats and never prints. Control characters in text from a server are replaced, so that a server
 //! name cannot inject terminal escape sequences.
 
-use std::io::IsTerminal;
+use anstream::{AutoStream, ColorChoice};
+use anstyle::AnsiColor;
 
 /// How a piece of text is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -33,24 +34,22 @@ impl Palette {
     #[cfg(test)]
     pub(crate) const PLAIN: Self = Self { colours: false };
 
-    /// Colours when standard output is a terminal and `NO_COLOR` is unset or empty (no-color.org).
+    /// Colours when standard output is a terminal, unless `NO_COLOR` or `CLICOLOR_FORCE` says otherwise.
     pub(crate) fn for_stdout() -> Self {
-        let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        let dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb");
-        Self { colours: !disabled && !dumb && std::io::stdout().is_terminal() }
+        Self { colours: AutoStream::choice(&std::io::stdout()) != ColorChoice::Never }
     }
 
     /// The text in its style.
     pub(crate) fn paint(self, text: &str, style: Style) -> String {
-        let code = match style {
-            Style::Plain => return text.to_owned(),
-            Style::Good => "32",
-            Style::Warning => "33",
-            Style::Bad => "31",
-            Style::Dim => "2",
-            Style::Bold => "1",
+        let style = match style {
+            Style::Plain => anstyle::Style::new(),
+            Style::Good => AnsiColor::Green.on_default(),
+            Style::Warning => AnsiColor::Yellow.on_default(),
+            Style::Bad => AnsiColor::Red.on_default(),
+            Style::Dim => anstyle::Style::new().dimmed(),
+            Style::Bold => anstyle::Style::new().bold(),
         };
-        if self.colours && !text.is_empty() { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
+        if self.colours && !text.is_empty() { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use autopilot_node::security::ca::{self, Subject, write};
-use autopilot_node::security::{ANONYMOUS, Secret};
+use autopilot_node::internals::security::ca::{self, Subject, write};
+use autopilot_node::internals::security::{ANONYMOUS, Secret};
 use clap::{Args, Subcommand};
 use raft::transport::tls::ClusterKey;
 use rand::RngExt;

@@ -1,14 +1,14 @@
 //! A key or prefix with a leading slash has two spellings: Consul's command line drops the slash, while the HTTP API and an
 //! import from etcd keep it. Such an argument finds both. The prefix `/` means all keys.
 
-use autopilot_operator::http::params::encode;
+use autopilot_operator::http::params::encode_path;
 use serde_json::Value;
 
 use super::client::{Client, Method, Request};
 use super::outcome::CommandError;
 
 fn path(key: &str) -> String {
-    format!("/kv/{}", encode(key, "/"))
+    format!("/kv/{}", encode_path(key))
 }
 
 /// Returns whether a key has exactly this name or prefix.

@@ -363,7 +363,7 @@ mod tests {
 
     #[test]
     fn poll_skips_dead_server_and_deduplicates_events() {
-        let unreachable = endpoint("n0", autopilot_node::testing::support::unused_address().to_string());
+        let unreachable = endpoint("n0", autopilot_node::internals::support::unused_address().to_string());
         let fake = FakeServer::start(|request| match request.target.as_str() {
             "/v1/operator/autopilot/state" => {
                 (200, r#"{"Leader":"id-n1","Servers":{"id-n1":{"ID":"id-n1","Name":"n1"}}}"#.into())

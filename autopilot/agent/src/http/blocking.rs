@@ -23,9 +23,11 @@
 
 use std::time::Duration;
 
-use autopilot_node::read::{self, ReadBy, with_freshness, with_source};
+use autopilot_node::internals::Watches;
+use autopilot_node::internals::read::{self, ReadBy, with_freshness, with_source};
 use autopilot_operator::http::params::{Blocking, Consistency};
-use autopilot_operator::http::{ApiError, Call, Reply, SMALL_BYTES};
+use autopilot_operator::http::{ApiError, Call, Reply};
+use autopilot_operator::internals::SMALL_BYTES;
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -112,7 +114,7 @@ impl Read<'_> {
     /// index could cover a change that the body lacks.
     async fn leaders_index(&self) -> Option<u64> {
         let route = if matches!(self.topic, Topic::Sessions) { SESSION_LIST_ROUTE } else { KEY_ROUTE };
-        self.service.node.index_at_leader(route, self.call).await
+        Watches(&self.service.node).index_at_leader(route, self.call).await
     }
 
     async fn watch(&self, blocking: Blocking) -> Result<Reply, ApiError> {
@@ -127,7 +129,7 @@ impl Read<'_> {
         // It may be large, or hold a view of the keys.
         drop(reply);
         let confirmed_at = Instant::now().into_std();
-        let _permit = node.admit_watch(self.call)?;
+        let _permit = Watches(node).admit_watch(self.call)?;
         let deadline = started + self.wait_time(blocking, index);
         let mut is_ahead = index < blocking.index && self.is_uncommitted(blocking.index);
         loop {
@@ -137,7 +139,7 @@ impl Read<'_> {
             }
             if store.index_of(self.topic) > blocking.index.max(local_index) {
                 let read = || self.unconfirmed(&subscription);
-                match Box::pin(node.share_reply(self.call, confirmed_at, read)).await {
+                match Box::pin(Watches(node).share_reply(self.call, confirmed_at, read)).await {
                     Ok(reply) => return Ok(with_source(reply, self.consistency, read_by)),
                     Err(_) => break,
                 }
@@ -234,7 +236,7 @@ impl Read<'_> {
             let leaders_index = self.leaders_index().await;
             return Ok(self.across_elections().await?.with_index(leaders_index, local.index));
         }
-        if let Ok(Ok(reply)) = timeout(LEADER_TIMEOUT, node.read_at_leader(self.call)).await
+        if let Ok(Ok(reply)) = timeout(LEADER_TIMEOUT, Watches(node).read_at_leader(self.call)).await
             && let Some(index) = reply.header(INDEX).and_then(|text| text.parse().ok())
         {
             return Ok(Current { reply, index, ..local });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot_node::control::ControlStore;
+use autopilot_node::internals::control::ControlStore;
 use raft::Role;
 
 use super::service::Service;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use autopilot_operator::http::{Access, ApiError, Call, Reply, SMALL_BYTES};
+use autopilot_operator::http::{Access, ApiError, Call, Reply};
+use autopilot_operator::internals::SMALL_BYTES;
 use axum::http::StatusCode;
 
 use super::entry::KvEntry;

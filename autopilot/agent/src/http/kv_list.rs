@@ -5,7 +5,8 @@
 
 use std::io;
 
-use autopilot_operator::http::{PIECE_BYTES, Source};
+use autopilot_operator::http::Source;
+use autopilot_operator::internals::PIECE_BYTES;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;

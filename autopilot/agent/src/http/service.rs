@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use autopilot_node::{Controlled, Node, read};
+use autopilot_node::internals::read;
+use autopilot_node::{Controlled, Node};
 use autopilot_operator::http::ApiError;
 use autopilot_operator::http::params::Consistency;
 use bytes::Bytes;
@@ -82,6 +83,8 @@ impl Service {
     async fn append(&self, bytes: Bytes, extensions: Bytes) -> Result<Bytes, ApiError> {
         let applied =
             tokio::time::timeout(PROPOSE_TIMEOUT, self.node.raft().propose_with(bytes, extensions)).await;
-        Ok(applied.map_err(|_| ProposeError::OutcomeUnknown)??.response)
+        Ok(applied
+            .map_err(|_| ProposeError::OutcomeUnknown { cause: "the request has timed out".into() })??
+            .response)
     }
 }

@@ -7,9 +7,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use autopilot_node::read;
+use autopilot_node::internals::read;
 use autopilot_operator::http::params::Consistency;
-use autopilot_operator::http::{ApiError, Call, Reply, SMALL_BYTES};
+use autopilot_operator::http::{ApiError, Call, Reply};
+use autopilot_operator::internals::SMALL_BYTES;
 
 use super::service::Service;
 use super::session_body::{self, SessionEntry};
@@ -20,8 +21,7 @@ use crate::kv::{Outcome, Topic};
 
 /// Returns a random UUID.
 fn new_id() -> String {
-    let hex = format!("{:032x}", rand::random::<u128>());
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    uuid::Uuid::from_u128(rand::random()).to_string()
 }
 
 /// Returns the current sessions, after confirming that this server is the leader.
@@ -154,7 +154,7 @@ pub(super) async fn lock(
 ) -> Result<Reply, ApiError> {
     // Patroni matches on this status and the first two words.
     let invalid =
-        ApiError::Failed(format!("invalid session {:?}; nothing was changed", lock_request.session));
+        ApiError::Refused(format!("invalid session {:?}; nothing was changed", lock_request.session));
     if authorized_session(&current(service).await?, call, &lock_request.session)?.is_none() {
         return if lock_request.is_acquire { Err(invalid) } else { Ok(Reply::json(call, &false)) };
     }

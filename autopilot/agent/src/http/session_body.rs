@@ -123,7 +123,7 @@ fn ttl(text: &str) -> Result<Duration, ApiError> {
     match if text.is_empty() { Ok(Duration::ZERO) } else { duration::parse(text) } {
         Ok(ttl) if ttl.is_zero() || (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(ttl),
         // Patroni matches on this status and the first three words.
-        _ => Err(ApiError::Failed(format!(
+        _ => Err(ApiError::Refused(format!(
             "Invalid Session TTL {text:?}, must be between 10s and 24h; no session was created"
         ))),
     }

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use autopilot_node::read::{READ_BY, ReadBy, with_freshness};
-use autopilot_operator::http::{Access, ApiError, Call, PIECE_BYTES, Reply};
+use autopilot_node::internals::read::{READ_BY, ReadBy, with_freshness};
+use autopilot_operator::http::{Access, ApiError, Call, Reply};
+use autopilot_operator::internals::PIECE_BYTES;
 use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -216,10 +217,10 @@ fn reply(call: &Call, outcome: Result<OutcomeWithLocks, DecodeError>) -> Result<
         TransactionOutcome::DoneWithoutAnswer => {
             let text = "the transaction was applied, but its results were dropped because too much was read \
                  at once; repeat only the reads";
-            return Err(ApiError::Failed(text.to_owned()));
+            return Err(ApiError::Refused(text.to_owned()));
         }
         TransactionOutcome::Unknown => {
-            return Err(ApiError::Failed(
+            return Err(ApiError::Refused(
                 "the transaction cannot be decoded, so nothing was changed".to_owned(),
             ));
         }

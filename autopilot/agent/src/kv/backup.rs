@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
-use autopilot_node::control::encoding::DecodeError;
-use autopilot_node::control::{ControlState, StagedBackup, StateError};
+use autopilot_node::internals::control::encoding::DecodeError;
+use autopilot_node::internals::control::{ControlState, StagedBackup, StateError};
 
 use super::session::{RECORD_SESSION, Sessions};
 use super::snapshot::{RecordWriter, invalid, out_of_order, read_records, restore_record};
@@ -110,7 +110,7 @@ pub(crate) fn count(
 
 #[cfg(test)]
 mod tests {
-    use autopilot_node::control::ControlStore;
+    use autopilot_node::internals::control::ControlStore;
     use bytes::Bytes;
     use raft::StateMachine;
 

@@ -7,13 +7,10 @@
 //! A server that cannot decode a command stops participating. For rolling upgrades to work, servers must be able to
 //! read a new format of a command or of the ledger one release before any server writes it.
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "the alias gives the warning")]
-pub use autopilot_node::control::Made;
-pub use autopilot_node::control::encoding::{DecodeError, Outcome};
-use autopilot_node::control::encoding::{Reader, put_bytes, put_cas};
-use autopilot_node::control::{ControlCommand, KeptLedger};
-pub use autopilot_node::control::{LEDGER_BYTES_MAX, LedgerVersion};
+pub use autopilot_node::internals::control::encoding::{DecodeError, Outcome};
+use autopilot_node::internals::control::encoding::{Reader, put_bytes, put_cas};
+use autopilot_node::internals::control::{ControlCommand, KeptLedger};
+pub use autopilot_node::internals::control::{LEDGER_BYTES_MAX, LedgerVersion};
 pub use autopilot_operator::settings::AutopilotSettings;
 use autopilot_operator::settings::Policy;
 use bytes::{BufMut, Bytes, BytesMut};

@@ -12,15 +12,13 @@ pub(crate) mod session_command;
 mod snapshot;
 mod state;
 pub mod store;
+mod stored;
 #[cfg(test)]
 mod testing;
 pub mod transaction;
 mod view;
 mod watches;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "the alias gives the warning")]
-pub use autopilot_node::control::Made;
 pub use command::{AutopilotSettings, Command, LedgerVersion, Outcome};
 pub use store::{Entry, KeptLedger, KvMachine, KvStore, Versioned};
 pub use transaction::{Operation, TransactionOutcome};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
+use autopilot_node::internals::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes};
 
 use super::entries::{Entries, Entry};

@@ -3,7 +3,7 @@
 //!
 //! Earlier versions halt on these commands, so none is proposed before every member supports sessions.
 
-use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
+use autopilot_node::internals::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -171,7 +171,7 @@ impl SessionCommand {
     /// ignore extensions. An expiry is marked as the server's own command, which shows no use by clients.
     pub(crate) fn extensions(&self) -> Bytes {
         if matches!(self, Self::Expire { .. }) {
-            return Bytes::from_static(autopilot_node::control::CONTROL_MARKER);
+            return Bytes::from_static(autopilot_node::internals::control::CONTROL_MARKER);
         }
         let mut out = Vec::new();
         if let Self::Create { session: Session { details: Some(details), .. }, .. } = self {

@@ -5,8 +5,8 @@
 
 use std::io::{self, Read, Write};
 
-use autopilot_node::control::ControlState;
-use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
+use autopilot_node::internals::control::ControlState;
+use autopilot_node::internals::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -330,7 +330,7 @@ mod tests {
             let (mut copy, store) = KvMachine::new();
             copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("a valid snapshot");
             assert_eq!(
-                autopilot_node::control::ControlStore::control(&store).policy.as_deref(),
+                autopilot_node::internals::control::ControlStore::control(&store).policy.as_deref(),
                 expected.as_ref()
             );
             assert_eq!(store.autopilot().expect("restored settings").modify_index, index);

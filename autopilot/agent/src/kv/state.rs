@@ -1,6 +1,6 @@
 //! The replicated state of the key-value store, and what each command does to it.
 
-use autopilot_node::control::{ControlCommand, ControlState, KeptLedger};
+use autopilot_node::internals::control::{ControlCommand, ControlState, KeptLedger};
 use autopilot_operator::settings::Policy;
 use bytes::Bytes;
 

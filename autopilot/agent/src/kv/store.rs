@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub use autopilot_node::control::KeptLedger;
-use autopilot_node::control::{ControlState, ControlStore, StagedBackup, StateError};
+pub use autopilot_node::internals::control::KeptLedger;
+use autopilot_node::internals::control::{ControlState, ControlStore, StagedBackup, StateError};
 pub use autopilot_operator::settings::Versioned;
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -406,7 +406,7 @@ mod tests {
     use super::super::command::{LedgerVersion, Outcome};
     use super::super::testing::{put, run, snapshot_bytes};
     use super::*;
-    use autopilot_node::control::KEPT_OUT_MAX;
+    use autopilot_node::internals::control::KEPT_OUT_MAX;
 
     #[test]
     fn update_keeps_create_index_and_advances_modify_index() {

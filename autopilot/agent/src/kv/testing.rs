@@ -1,6 +1,6 @@
 //! Shared helpers for the state machine tests.
 
-use autopilot_node::control::ControlCommand;
+use autopilot_node::internals::control::ControlCommand;
 use autopilot_operator::settings::{AutopilotSettings, Policy};
 use bytes::Bytes;
 use raft::core::EntryKind;

@@ -3,7 +3,7 @@
 //! A transaction is one command, and its reads run at its position in the log. A read-only transaction therefore
 //! depends on neither a lease nor a round of heartbeats. Each operation sees the effects of the previous ones.
 
-use autopilot_node::control::encoding::{DecodeError, Outcome, Reader, put_bytes, put_cas};
+use autopilot_node::internals::control::encoding::{DecodeError, Outcome, Reader, put_bytes, put_cas};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::entries::Entry;

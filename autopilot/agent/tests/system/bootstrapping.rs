@@ -2,7 +2,7 @@
 
 use autopilot_agent::Agent;
 use autopilot_agent::config::AgentConfig;
-use autopilot_node::testing::support::{unused_address, wait_until};
+use autopilot_node::internals::support::{unused_address, wait_until};
 use axum::http::StatusCode;
 
 use super::fixtures::{

@@ -1,7 +1,7 @@
 //! Expiry of certificates that are configured for Raft only.
 
 use autopilot_agent::config::RaftTls;
-use autopilot_node::security::ca;
+use autopilot_node::internals::security::ca;
 
 use super::fixtures::{Cluster, HEALTH, note_text, wait_for, wait_for_json};
 

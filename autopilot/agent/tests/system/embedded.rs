@@ -1,8 +1,8 @@
 //! Embeds a server with TLS and tokens, through the public API only.
 
 use autopilot_agent::{Agent, Setup};
-use autopilot_node::security::Secret;
-use autopilot_node::security::ca;
+use autopilot_node::internals::security::Secret;
+use autopilot_node::internals::security::ca;
 use raft::transport::tls::crypto_provider;
 use serde_json::json;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use autopilot_agent::Agent;
-use autopilot_node::testing::support::wait_until;
+use autopilot_node::internals::support::wait_until;
 use axum::http::StatusCode;
 use serde_json::Value;
 

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use autopilot_agent::Agent;
 use autopilot_agent::kv::command::VALUE_BYTES_MAX;
-use autopilot_node::testing::support::wait_until;
-use autopilot_operator::http::{Call, NOT_APPLIED};
+use autopilot_node::internals::support::wait_until;
+use autopilot_operator::http::Call;
+use autopilot_operator::internals::NOT_APPLIED;
 use axum::http::{Method, StatusCode};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

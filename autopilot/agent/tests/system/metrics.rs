@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use autopilot_agent::{Agent, Setup};
-use autopilot_node::testing::support::wait_until;
+use autopilot_node::internals::support::wait_until;
 
 use super::fixtures::{Cluster, call_ok, get, get_json, list};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use autopilot_agent::Agent;
-use autopilot_node::read::staleness;
-use autopilot_node::testing::support::wait_until;
+use autopilot_node::internals::read::staleness;
+use autopilot_node::internals::support::wait_until;
 use axum::http::StatusCode;
 
 use super::fixtures::{Cluster, call, call_ok, get, quick_elections, request, send, wait_for, write};

@@ -1,5 +1,5 @@
 //! Asks the members for their results of the entries that this server has applied tentatively, and responds to their
-//! questions. [`raft::repair::agreement`] decides.
+//! questions. [`raft::internals::repair::agreement`] decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -12,7 +12,7 @@ use axum::http::{Method, StatusCode};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use raft::repair::agreement::{Hearing, Ruling, Stage, Tentative, Testimony, is_quorum};
+use raft::internals::repair::agreement::{Hearing, Ruling, Stage, Tentative, Testimony, is_quorum};
 use raft::{LogIndex, ServerId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use autopilot_operator::http::ApiError;
 use parking_lot::Mutex;
+use raft::internals::Repairs;
 use raft::{Raft, RepairError, ServerId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -216,8 +217,8 @@ async fn reclaim_space(guard: &DiskGuard, mut measured: watch::Receiver<Usage>) 
 
 async fn compact(guard: &DiskGuard) {
     // Even without a new entry, a snapshot displaces an older and larger one.
-    if matches!(guard.raft.compact_to_checkpoint().await, Err(RepairError::Refused(_)))
-        && let Err(error) = guard.raft.retake_snapshot().await
+    if matches!(Repairs(&guard.raft).compact_to_checkpoint().await, Err(RepairError::Refused(_)))
+        && let Err(error) = Repairs(&guard.raft).retake_snapshot().await
     {
         tracing::debug!(%error, "cannot take a snapshot to compact the log");
     }

@@ -1,4 +1,4 @@
-//! Asks the members about a result that is [in doubt](raft::repair::Doubt), and responds to their questions.
+//! Asks the members about a result that is [in doubt](raft::internals::repair::Doubt), and responds to their questions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
-use axum::http::{Method, StatusCode};
+use axum::http::Method;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft::fence::Side;
-use raft::repair::{Decision, DoubtKind, Inquiry, MemberResult, Statement};
+use raft::internals::repair::{Decision, DoubtKind, Inquiry, MemberResult, Statement};
 use raft::{LogIndex, Raft, Role, ServerId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -47,10 +47,7 @@ const STALENESS_MAX: Duration = Duration::from_secs(5);
 struct Response {
     id: ServerId,
     result: MemberResult,
-    /// The highest format of the member's build, which release 0.1.4 reads.
-    format: Option<u32>,
-    /// `None` from release 0.1.4.
-    details: Option<Details>,
+    details: Details,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -75,14 +72,7 @@ struct Named {
 
 impl Response {
     fn statement(&self, question: &Question, own_build: u32) -> Statement {
-        let Some(details) = &self.details else {
-            // That release says `Accepted` for a rejection by the application too.
-            let result =
-                if self.result == MemberResult::Accepted { MemberResult::Passed } else { self.result };
-            let mut statement = Statement::new(result, Term::default());
-            statement.may_have_forgotten = result == MemberResult::Unable;
-            return statement;
-        };
+        let details = &self.details;
         let mut statement = Statement::new(self.result, details.term);
         statement.may_have_forgotten = details.may_have_forgotten;
         statement.is_same_build = details.build == own_build;
@@ -257,10 +247,9 @@ async fn inquire(
     while let Some(response) = responses.next().await {
         let Some(response) = response else { continue };
         let statement = response.statement(question, application.build_id);
-        if let Some(Details { unrejected_through, rejections, .. }) = response.details {
-            ends.extend((unrejected_through >= *index).then_some(unrejected_through));
-            *named = Some(Named { id: response.id.clone(), rejections, restored: metrics.restored_index });
-        }
+        let Details { unrejected_through, rejections, .. } = response.details;
+        ends.extend((unrejected_through >= *index).then_some(unrejected_through));
+        *named = Some(Named { id: response.id.clone(), rejections, restored: metrics.restored_index });
         inquiry.statements.insert(response.id, statement);
         if doubt.is_settled_by(&statement) {
             break;
@@ -298,16 +287,8 @@ pub(super) fn report_wait(
 
 async fn ask(cluster: &ClusterClient, id: &ServerId, index: CommandIndex) -> Option<Response> {
     let path = format!("{PATH}?at={index}");
-    let result =
-        match cluster.peers.get(cluster_of(&cluster.raft), &cluster.peer(id)?, &path, TIMEOUT).await? {
-            (StatusCode::OK, body) => {
-                return serde_json::from_slice(&body).ok().filter(|it: &Response| it.id == *id);
-            }
-            // An earlier release remembers no results.
-            _ if fetch(cluster, id).await?.applied_index? >= index.log_index().0 => MemberResult::Passed,
-            _ => MemberResult::Behind,
-        };
-    Some(Response { id: id.clone(), result, format: None, details: None })
+    let body = cluster.peers.get_ok(cluster_of(&cluster.raft), &cluster.peer(id)?, &path, TIMEOUT).await?;
+    serde_json::from_slice(&body).ok().filter(|it: &Response| it.id == *id)
 }
 
 /// Whether this server's state counts.
@@ -353,7 +334,7 @@ fn respond(
         unrejected_through: if is_able { end.get().saturating_sub(1) } else { 0 }.into(),
         rejections,
     };
-    Response { id: cluster.id.clone(), result, format: Some(application.format), details: Some(details) }
+    Response { id: cluster.id.clone(), result, details }
 }
 
 /// Lets this server decide the doubts about the entries that it has now. A member's recorded result still counts.

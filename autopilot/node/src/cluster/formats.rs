@@ -1,7 +1,7 @@
 //! Negotiates the format that the cluster uses.
 //! A server stops at a command that it cannot decode. So an application uses a new format only once every member
 //! supports it, and from then on no server without that support can join. For a typed state machine, the leader puts
-//! the format into force with a log entry. A member that reports no build id is too old to read that entry.
+//! the format into force with a log entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use autopilot::health::MemberReport;
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use raft::internals::Repairs;
 use raft::{LogIndex, ProposeError, Raft, ServerId};
 use tokio::time::Instant;
 
@@ -20,6 +21,7 @@ use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::builds;
 use crate::cluster::reports::fetch::{fetch, fetch_all};
+use crate::cluster::reports::outdated::{OUTDATED, is_outdated};
 use crate::cluster::reports::report::Report;
 use crate::machine::control::{ControlCommand, notes};
 use crate::machine::entries::INITIAL_STATE;
@@ -111,23 +113,20 @@ pub(crate) async fn restore_incompatibility(replica: &Replica, format: u32) -> O
     let reports = fetch_reports(cluster, members.clone()).await.into_iter().zip(members);
     let reports =
         reports.filter(|((_, report), (_, id))| report.is_some() || advertised(cluster, id) < format.max(1));
-    upgrade_hint(&reports.map(|(report, _)| report).collect(), |status| {
-        status.build.is_some() && status.format >= format
-    })
+    upgrade_hint(&reports.map(|(report, _)| report).collect(), |status| status.format >= format)
 }
 
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
 pub(crate) async fn refusal(replica: &Replica, id: &ServerId) -> Option<String> {
-    // If a log entry has set the format, the server must be able to read that entry.
+    if is_outdated(&replica.cluster, id).await == Some(true) {
+        return Some(format!("it {OUTDATED}"));
+    }
     let format = replica.control.store.format_in_use();
-    let has_format_entry = replica.control.state().format.is_some();
-    if format == 0 && !has_format_entry {
+    if format == 0 && replica.control.state().format.is_none() {
         return None;
     }
     match fetch(&replica.cluster, id).await {
-        Some(Report { member, scripts, .. })
-            if member.format >= format && (member.build.is_some() || !has_format_entry) =>
-        {
+        Some(Report { member, scripts, .. }) if member.format >= format => {
             scripts?.check(&replica.control.state().scripts).err()
         }
         Some(_) => Some("its version cannot read this cluster's data; upgrade it".to_owned()),
@@ -161,7 +160,7 @@ pub(crate) async fn compact_old_entries(replica: Arc<Replica>) {
     let mut pause = COMPACTION_PAUSE_MIN;
     while application.is_typed() {
         if is_due() {
-            if raft.compact_to_checkpoint().await.is_err() {
+            if Repairs(raft).compact_to_checkpoint().await.is_err() {
                 snapshot_and_compact(raft).await;
             }
             tokio::time::sleep(pause).await;
@@ -208,12 +207,10 @@ async fn snapshot_and_compact(raft: &Raft) {
     raft.compact_log().await;
 }
 
-/// The highest format that all members support; `None` if one of them is too old to read the entry that sets it.
-fn common_format(replica: &Replica, reports: &Reports) -> Option<u32> {
-    reports.iter().try_fold(replica.application.format, |format, (_, status)| match status {
-        Some(status) => status.build.map(|_| format.min(status.format)),
-        None => Some(0),
-    })
+/// The highest format that all members are known to support.
+fn common_format(replica: &Replica, reports: &Reports) -> u32 {
+    let formats = reports.iter().map(|(_, report)| report.as_ref().map_or(0, |it| it.format));
+    formats.fold(replica.application.format, u32::min)
 }
 
 /// Says which servers lack the highest format that any member supports. The leader may be one of them.
@@ -227,7 +224,7 @@ fn pending_warning(
         return None;
     }
     let own = (application.format < highest).then(|| format!("upgrade {}", config.node_name));
-    let others = upgrade_hint(others, |status| status.build.is_some() && status.format >= highest);
+    let others = upgrade_hint(others, |status| status.format >= highest);
     let hint = own.into_iter().chain(others).reduce(|own, others| format!("{own}; {others}"))?;
     Some(format!("format {in_force} stays in force until every server supports format {highest}: {hint}"))
 }
@@ -331,9 +328,9 @@ impl Formats {
         }
         *self.pending_warning.lock() = pending_warning(replica, &known);
         // A member may have been rolled back since its last report.
-        if common_format(replica, &known).is_some_and(|format| is_higher(&format))
-            && let Some(format) =
-                common_format(replica, &fetch_all_reports(&replica.cluster).await).filter(is_higher)
+        if is_higher(&common_format(replica, &known))
+            && let format = common_format(replica, &fetch_all_reports(&replica.cluster).await)
+            && is_higher(&format)
             && self.may_migrate(format).await
             && raise(replica, format).await.is_ok()
             && !is_higher(&format)
@@ -421,7 +418,7 @@ impl Formats {
             tokio::time::sleep(RETRY_INTERVAL).await;
             reports = fetch_all_reports(&replica.cluster).await;
         }
-        let Some(format) = common_format(replica, &reports) else { return Ok(true) };
+        let format = common_format(replica, &reports);
         if !was_tried {
             raise(replica, format).await?;
         }

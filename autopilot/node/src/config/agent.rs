@@ -14,8 +14,8 @@ use super::settings::{AgentArgs, AutopilotSection, LogLevel, RaftSection, Settin
 
 use crate::network::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 use crate::network::security::certificates::{Section, TlsConfig};
+use autopilot_operator::internals;
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
-use autopilot_operator::typed;
 
 /// Maximum total bytes of metadata, which every gossip datagram carries.
 const META_BYTES_MAX: usize = 256;
@@ -401,7 +401,7 @@ fn invalid(key: &'static str, message: String) -> Result<(), ConfigError> {
 fn check_new_data_dir(path: &Path) -> Result<(), ConfigError> {
     let Some(text) = path.to_str() else { return Ok(()) };
     let looks_unexpanded =
-        text.starts_with('~') || typed::plain(text) != text || text.chars().any(char::is_control);
+        text.starts_with('~') || internals::plain(text) != text || text.chars().any(char::is_control);
     if looks_unexpanded && !path.exists() {
         let text =
             format!("{text:?} does not exist and is not expanded; use the full path without ~ or quotes");

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use autopilot::input::Kind;
-use autopilot::redact;
+use raft_files::Kind;
+use raft_files::redact;
 use thiserror::Error;
 
 const FILE_BYTES_MAX: u64 = Kind::Settings.bytes_max();

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use autopilot::input::{self, Kind, format};
-use autopilot::redact;
-use base64::prelude::{BASE64_STANDARD, Engine};
+use raft_files::Kind;
+use raft_files::redact;
 use serde::Deserialize;
 use serde::de::Error;
 use toml::Spanned;
@@ -84,13 +83,7 @@ impl GossipSection {
                 );
             }
             (Some(keys), None) => Ok(keys),
-            (None, Some(file)) => match input::read_text(&file, Kind::Secret) {
-                Ok(text) if is_encoded_twice(&text) => {
-                    return invalid(
-                        "gossip.keys_file",
-                        format!("cannot read {}: {}", file.display(), format::BASE64),
-                    );
-                }
+            (None, Some(file)) => match raft_files::read_text(&file, Kind::Secret) {
                 Ok(text) => text.lines().filter(|line| !line.trim().is_empty()).map(Key::parse).collect(),
                 Err(error) => {
                     let file = redact::file(&file, "keys file");
@@ -101,12 +94,6 @@ impl GossipSection {
         let keyring = keys.and_then(|keys| Keyring::new(keys, self.plain.unwrap_or_default()));
         keyring.or_else(|error| invalid("gossip.keys", error.to_string()))
     }
-}
-
-/// Returns whether the text is a file of keys in base64, as a Kubernetes Secret shows it.
-fn is_encoded_twice(text: &str) -> bool {
-    let decoded = BASE64_STANDARD.decode(text.split_whitespace().collect::<String>()).unwrap_or_default();
-    String::from_utf8_lossy(&decoded).lines().any(|line| Key::parse(line).is_ok())
 }
 
 /// Parses a key or a list of keys. Errors never include the input.

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use autopilot::input::{self, Kind};
-use autopilot::redact;
 use raft::transport::tls::ClusterKey;
 use raft::transport::tls::rustls::pki_types::ServerName;
+use raft_files::Kind;
+use raft_files::redact;
 use serde::Deserialize;
 use toml::Spanned;
 use toml::de::DeTable;
@@ -416,7 +416,7 @@ fn parse_hash(key: &'static str, name: &str, text: &str) -> Result<Hash, ConfigE
 /// Reads the token with which servers authenticate each other without certificates.
 fn read_token(file: &Path) -> Result<Secret, ConfigError> {
     reject_world_accessible("token.file", file)?;
-    let text = input::read_text(file, Kind::Secret);
+    let text = raft_files::read_text(file, Kind::Secret);
     let text = match &text {
         Ok(text) => text.trim(),
         Err(error) => {

@@ -12,7 +12,6 @@ use super::extra::ExtraFile;
 use super::modes::ModesConfig;
 use super::name::check_name;
 use super::security::SecurityConfig;
-use crate::compat::config as compat;
 use crate::network::gossip::{KeyError, Keyring};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -102,25 +101,18 @@ impl ServerConfig {
     }
 
     pub(crate) fn fast_repair(&self) -> bool {
-        self.fast_repair.unwrap_or(compat::fast_repair(self.base.reconcile_interval))
+        self.fast_repair.unwrap_or(true)
     }
 
     pub(crate) fn check_interval(&self) -> Duration {
         let implied =
-            compat::check_interval(self.base.reconcile_interval).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
+            self.base.reconcile_interval.saturating_mul(3).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
         self.check_interval.unwrap_or(implied)
     }
 
-    /// Returns the settings that `reconcile_interval` has moved from their defaults.
-    pub(crate) fn implied(&self) -> Vec<String> {
-        let mut implied = Vec::new();
-        if self.fast_repair.is_none() && !self.fast_repair() {
-            implied.push("fast_repair = false".to_owned());
-        }
-        if self.check_interval.is_none() && self.check_interval() != CHECK_INTERVAL {
-            implied.push(format!("check_interval = {:?}", self.check_interval()));
-        }
-        implied
+    /// Returns `check_interval`, if `reconcile_interval` has moved it from its default.
+    pub(crate) fn implied_check_interval(&self) -> Option<Duration> {
+        Some(self.check_interval()).filter(|it| self.check_interval.is_none() && *it != CHECK_INTERVAL)
     }
 }
 
@@ -130,22 +122,19 @@ mod tests {
 
     use crate::config::Setup;
 
-    fn effective(settings: &Value) -> (bool, u64, usize) {
+    fn effective(settings: &Value) -> (bool, u64, bool) {
         let config = Setup::from_settings(settings).expect("valid").resolve();
-        (config.fast_repair(), config.check_interval().as_secs(), config.implied().len())
+        (config.fast_repair(), config.check_interval().as_secs(), config.implied_check_interval().is_some())
     }
 
     #[test]
-    fn reconcile_interval_decides_only_what_is_not_set() {
-        assert_eq!(effective(&json!({})), (true, 30, 0));
+    fn reconcile_interval_decides_only_a_check_interval_that_is_not_set() {
+        assert_eq!(effective(&json!({})), (true, 30, false));
         let [short, long] = ["2s", "1h"].map(|interval| json!({ "reconcile_interval": interval }));
-        assert_eq!(effective(&json!({ "autopilot": short })), (false, 6, 2));
-        assert_eq!(effective(&json!({ "autopilot": long })), (false, 30, 1));
-        assert_eq!(
-            effective(&json!({ "autopilot": short, "fast_repair": true, "check_interval": "1m" })),
-            (true, 60, 0)
-        );
-        assert_eq!(effective(&json!({ "fast_repair": false })), (false, 30, 0));
+        assert_eq!(effective(&json!({ "autopilot": short })), (true, 6, true));
+        assert_eq!(effective(&json!({ "autopilot": long })), (true, 30, false));
+        assert_eq!(effective(&json!({ "autopilot": short, "check_interval": "1m" })), (true, 60, false));
+        assert_eq!(effective(&json!({ "fast_repair": false })), (false, 30, false));
     }
 
     #[test]

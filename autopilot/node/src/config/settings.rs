@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
-use autopilot::input::{self, Kind};
-use autopilot::redact;
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
+use raft_files::Kind;
+use raft_files::redact;
 use serde::de::IntoDeserializer;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -250,7 +250,7 @@ pub struct RaftSection {
 }
 
 pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigError> {
-    let text = input::read_text(path, Kind::Settings).map_err(|cause| match cause.kind() {
+    let text = raft_files::read_text(path, Kind::Settings).map_err(|cause| match cause.kind() {
         ErrorKind::FileTooLarge => ConfigError::TooLarge { path: path.to_owned() },
         _ => ConfigError::Unreadable { path: redact::file(path, "file"), cause },
     })?;

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use raft::core::Entry;
-use raft::repair::{Doubt, DoubtKind};
+use raft::internals::repair::{Doubt, DoubtKind};
 
 use super::codec::{self, PortableHasher};
 use super::command_meta::{CommandMeta, LeaderMeta};
@@ -185,7 +185,6 @@ impl Applier {
             return Ok(Applied::failed(&reason, Some(Cause::Format(reason.clone()))));
         }
         let LeaderMeta { budget, revision, .. } = leader;
-        self.progress.lacks_budget.store(budget.is_none(), Ordering::Relaxed);
         self.progress.revision.store(revision, Ordering::Relaxed);
         self.unix_ms = self.unix_ms.max(meta.map_or(0, |meta| meta.unix_ms));
         let context =

@@ -10,7 +10,7 @@
 //! ```
 
 use bytes::Bytes;
-use raft::repair::agreement::Check;
+use raft::internals::repair::agreement::Check;
 
 const MAGIC: &[u8; 4] = b"APt1";
 const LEADER_MAGIC: &[u8; 4] = b"APl1";

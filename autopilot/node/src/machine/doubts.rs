@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use parking_lot::{Condvar, Mutex};
-use raft::repair::{Doubt, MemberResult};
+use raft::internals::repair::{Doubt, MemberResult};
 use raft::{Checkpoint, Configuration, ServerId};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use bytes::{Buf, Bytes};
 use parking_lot::RwLock;
 use raft::core::Entry;
-use raft::repair::{Doubt, DoubtKind};
+use raft::internals::repair::{Doubt, DoubtKind};
 use raft::sessions::SessionStateMachine;
 use raft::{Checkpoint, Configuration, Digester, EntryId, LogIndex, SnapshotWriter, StateMachine};
 

@@ -1,7 +1,7 @@
 //! A migration changes the data of a database when a format comes into force.
 //!
 //! One server first runs it as a *trial*, which changes nothing. So the log rarely holds a migration that the data
-//! rejects. If it does, that rejection is [in doubt](raft::repair::Doubt) on each server.
+//! rejects. If it does, that rejection is [in doubt](raft::internals::repair::Doubt) on each server.
 //!
 //! The trial matters because the author of a rejected migration corrects it, or rolls the build back. That other build would
 //! get a different result for the rejected migration in the log, and its server would have to copy another's state. The price

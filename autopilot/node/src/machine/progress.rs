@@ -10,8 +10,8 @@ use autopilot::Finding;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::LogIndex;
-use raft::repair::Blocked;
-use raft::repair::agreement::Ruling;
+use raft::internals::repair::Blocked;
+use raft::internals::repair::agreement::Ruling;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -67,8 +67,6 @@ pub(crate) struct Progress {
     pub(crate) format_index: AtomicU64,
     /// Whether a command of another build was applied since the state was loaded.
     pub(crate) has_other_build: AtomicBool,
-    /// Whether the last command had no budget.
-    pub(crate) lacks_budget: AtomicBool,
     /// The [revision](Context::revision) of the last command or migration, or the one that the cluster has agreed on since.
     pub(crate) revision: AtomicU32,
     pub(crate) stopping: CancellationToken,

@@ -1,4 +1,4 @@
-//! Holds the apply thread at its tentative results until the members [agree](raft::repair::agreement), and records them.
+//! Holds the apply thread at its tentative results until the members [agree](raft::internals::repair::agreement), and records them.
 //!
 //! A batch of commands is applied first, and settled before its responses are sent and its transaction is committed. If all
 //! members run one build, that takes one read and one write of a file, and no member is asked.
@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex};
 use raft::LogIndex;
-use raft::repair::agreement::{Claim, Ruling};
+use raft::internals::repair::agreement::{Claim, Ruling};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 
 use raft::Term;
 use raft::core::Entry;
-use raft::repair::agreement::{Check, Claim, Ruling, Tentative};
-use raft::repair::{Doubt, DoubtKind};
+use raft::internals::repair::agreement::{Check, Claim, Ruling, Tentative};
+use raft::internals::repair::{Doubt, DoubtKind};
 
 use super::codec::{mix, mix_bytes};
 use super::command_meta::LeaderMeta;

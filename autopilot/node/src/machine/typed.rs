@@ -93,7 +93,7 @@ impl<S: Store> StateMachine for TypedMachine<S> {
             match portable.map(|it| it()) {
                 Some(Ok(hash)) => _ = cell.set(hash),
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "cannot hash the state without its default values")
+                    tracing::warn!(%error, "cannot hash the state without its default values");
                 }
                 None => {}
             }

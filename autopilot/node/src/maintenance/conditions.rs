@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use autopilot::Finding;
 use autopilot_operator::api::repair::Backup;
-use autopilot_operator::clock::unix_ms;
 use autopilot_operator::duration;
+use autopilot_operator::internals::unix_ms;
 use futures_util::future::join_all;
 
 use crate::cluster::replica::Replica;

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use autopilot_operator::typed;
+use autopilot_operator::internals;
 use thiserror::Error;
 
 /// The advertised addresses of a server. A configured port 0 is replaced by the bound port.
@@ -77,7 +77,7 @@ impl Address {
     /// # Errors
     /// See [`AddressError`].
     pub fn parse(text: &str, default_port: u16) -> Result<Self, AddressError> {
-        let text = typed::plain(text);
+        let text = internals::plain(text);
         let (scheme, rest) = match text.split_once("://") {
             Some((scheme, rest)) => (Some(scheme.to_lowercase()), rest),
             None => (None, text),
@@ -172,7 +172,7 @@ fn validate_host(host: &str, port: Option<u16>) -> Result<(&str, Option<u16>), A
 /// # Errors
 /// The first invalid address and its error.
 pub fn gossip(text: &str) -> Result<Vec<String>, (String, AddressError)> {
-    let parts = typed::plain(text).split(|c: char| c == ',' || c == ';' || c.is_whitespace());
+    let parts = internals::plain(text).split(|c: char| c == ',' || c == ';' || c.is_whitespace());
     let targets = parts.filter(|part| !part.is_empty()).map(|part| {
         let address = Address::parse(part, GOSSIP_PORT).map_err(|error| (part.to_owned(), error))?;
         match address.scheme {
@@ -189,7 +189,7 @@ pub fn gossip(text: &str) -> Result<Vec<String>, (String, AddressError)> {
 /// # Errors
 /// See [`AddressError`].
 pub fn listen(text: &str, default_port: u16) -> Result<SocketAddr, AddressError> {
-    if let Ok(address) = typed::plain(text).parse() {
+    if let Ok(address) = internals::plain(text).parse() {
         return Ok(address);
     }
     let address = Address::parse(text, default_port)?;
@@ -201,7 +201,7 @@ pub fn listen(text: &str, default_port: u16) -> Result<SocketAddr, AddressError>
 /// # Errors
 /// See [`AddressError`].
 pub fn ip(text: &str) -> Result<IpAddr, AddressError> {
-    if let Ok(ip) = typed::plain(text).parse() {
+    if let Ok(ip) = internals::plain(text).parse() {
         return Ok(ip);
     }
     let address = Address::parse(text, 0)?;

@@ -203,7 +203,7 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
 }
 
 impl<R: ControlStore + Clone> Node<Controlled<R>> {
-    /// Creates a builder for a state machine that applies [`ControlCommand`](crate::control::ControlCommand)s itself
+    /// Creates a builder for a state machine that applies `ControlCommand`s itself
     /// and so keeps its own log and snapshot format, as the agent does. Its commands are not deduplicated: propose with
     /// [`Node::raft`] in an [`Endpoint`] that is served on the leader.
     pub fn controlled_builder(name: &str, machine: impl StateMachine, reader: R) -> Builder<Controlled<R>> {

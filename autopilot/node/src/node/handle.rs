@@ -10,7 +10,7 @@ use autopilot::Autopilot;
 use autopilot_operator::api::autopilot::{Health, Pruned};
 use autopilot_operator::api::repair::Verification;
 use autopilot_operator::http::params::{decode, encode};
-use autopilot_operator::http::{ApiError, Call, Reply};
+use autopilot_operator::http::{ApiError, Call};
 use autopilot_operator::{Metrics, Operator};
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
@@ -27,13 +27,11 @@ use crate::network::gossip::Members;
 use crate::cluster::formats;
 use crate::cluster::membership::departure::Stage;
 use crate::cluster::membership::no_leader;
-use crate::cluster::peer_client::without_wait;
 use crate::cluster::proposer::{Fence, Proposer};
 use crate::machine::{Controlled, Raw};
 use crate::maintenance::recovery::duplicate_id;
-use crate::network::security::caller::client_address;
 use crate::server::Server;
-use crate::server::http::{Admission, Source, Watch, index_at_leader};
+use crate::server::http::Admission;
 use crate::server::reload::log_refusal;
 
 /// One running server. Cheap to clone. Dropping it does not stop the server: call [`Node::stop`] or [`Node::leave`].
@@ -143,7 +141,7 @@ impl<S> Node<S> {
     /// # Errors
     /// No leader responded, or a removal failed. A retry is safe.
     pub async fn remove_dead_servers(&self) -> Result<Pruned, ApiError> {
-        let query = format!("by={}", encode(&self.config().node_name, ""));
+        let query = format!("by={}", encode(&self.config().node_name));
         self.request_json(Method::PUT, "/v1/operator/autopilot/prune", &query).await
     }
 
@@ -206,52 +204,6 @@ impl<S> Node<S> {
     pub async fn reserve_memory(&self, call: &Call, bytes: usize) -> Result<impl Send + use<S>, ApiError> {
         let capacity = &self.server.monitor.security.capacity;
         Admission { memory: &self.server.replica.memory, capacity }.result(call, bytes).await
-    }
-
-    /// Counts a blocking query against this server's limit, at least until the result is dropped.
-    ///
-    /// # Errors
-    /// [`ApiError::Busy`] if the client has used its share; a retry is safe.
-    pub fn admit_watch(&self, call: &Call) -> Result<impl Send + use<'_, S>, ApiError> {
-        let capacity = &self.server.monitor.security.capacity;
-        match Watch::of(call) {
-            Some(watch) => watch.admit(capacity, call).map(|()| None),
-            None => capacity.admit_watch(client_address(call)).map(Some),
-        }
-    }
-
-    /// Builds the response to a change once for all watches with the same path and query, whatever their tokens. It
-    /// returns the result of a `read` that one of them has started after `since`: pass the end of this watch's last
-    /// consistent read. Only a response with a new `X-Consul-Index` is shared.
-    ///
-    /// # Errors
-    /// Those of `read`.
-    pub async fn share_reply<F: Future<Output = Result<Reply, ApiError>>>(
-        &self,
-        call: &Call,
-        since: std::time::Instant,
-        read: impl Fn() -> F,
-    ) -> Result<Reply, ApiError> {
-        match Watch::of(call) {
-            Some(watch) => watch.share(&self.server.replica.memory, Source::Local, since, read).await,
-            None => read().await,
-        }
-    }
-
-    /// Returns the leader's current response to a blocking query, without waiting for a change.
-    ///
-    /// # Errors
-    /// This server leads, or no leader responded. A retry is safe.
-    pub async fn read_at_leader(&self, call: &Call) -> Result<Reply, ApiError> {
-        Box::pin(self.server.cluster.leader.route(&without_wait(call), None)).await
-    }
-
-    /// Like [`Node::read_at_leader`], but returns only the index that the endpoint at `route` gives. `None` if the leader
-    /// does not tell.
-    #[doc(hidden)]
-    pub async fn index_at_leader(&self, route: &str, call: &Call) -> Option<u64> {
-        let (leader, capacity) = (&self.server.cluster.leader, &self.server.monitor.security.capacity);
-        Box::pin(index_at_leader(leader, capacity, route, call)).await
     }
 }
 

@@ -9,5 +9,6 @@ pub(crate) mod leader_task;
 mod handle;
 mod typed;
 mod waiting;
+pub(crate) mod watches;
 
 pub use handle::{Node, RunError};

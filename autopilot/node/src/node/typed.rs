@@ -42,7 +42,7 @@ impl<S: TypedState> Node<S> {
                 .read_index()
                 .await
                 .map(CommandIndex::first_in)
-                .map_err(|error| ApiError::applied_but(format!("its index is unknown: {error}")))?,
+                .map_err(|error| ApiError::Applied(format!("its index is unknown: {error}")))?,
         };
         Ok((response::<S>(&bytes)?, index))
     }
@@ -202,5 +202,5 @@ impl Drop for SetOnDrop {
 
 fn response<S: TypedState>(bytes: &[u8]) -> Result<S::Response, ApiError> {
     decode_response(bytes)
-        .map_err(|error| ApiError::applied_but(format!("its response cannot be returned: {error}")))
+        .map_err(|error| ApiError::Applied(format!("its response cannot be returned: {error}")))
 }

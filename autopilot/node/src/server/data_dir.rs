@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft::ServerId;
 use raft::storage::DataDirectory;
 use raft::transport::tls::rustls::pki_types::ServerName;
-use raft::transport::tls::{KeyError, Keyring, MutualTls};
+use raft::transport::tls::{KeyError, MutualTls};
 
 use super::error::StartError;
 use crate::config::application::Application;
@@ -49,7 +49,7 @@ pub(super) fn open(
     }
     if let Some([cert, key, ca]) = config.raft_tls.files()
         // A named pipe delivers its contents only once, and they are needed below.
-        && ![cert, key, ca].iter().any(|file| autopilot::input::is_stream(file))
+        && ![cert, key, ca].iter().any(|file| raft_files::is_stream(file))
     {
         MutualTls::from_pem_files(cert, key, ca).map_err(StartError::Tls)?;
     }
@@ -57,7 +57,7 @@ pub(super) fn open(
     active.raft_certificates =
         config.raft_tls_config()?.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
     active.certificates = security.tls.clone().map(|tls| Certificates::load(tls, id.clone())).transpose()?;
-    active.keyring = Keyring::without_keys(names_for_clients(settings));
+    active.keyring = raft::internals::keyring_without_keys(names_for_clients(settings));
     if let Some(key) = &security.cluster_key {
         let unusable =
             |error: KeyError| ConfigError::Value { key: "cluster_key_file", message: error.to_string() };

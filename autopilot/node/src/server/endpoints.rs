@@ -6,7 +6,6 @@
 //! |---|---|
 //! | `/v1/agent/founding` | agree on a bootstrap |
 //! | `/v1/agent/report` | this server's report, which the leader polls; each `candidate` parameter is the id of a server that may be promoted soon |
-//! | `/v1/agent/condition`, `/v1/agent/short-of-room`, `/v1/agent/certificate-ends`, `/v1/agent/autopilot/hears/:id`, `/v1/agent/autopilot/round-trips` | the parts of that report, for servers of releases up to 0.1.1 |
 //! | `/v1/agent/propose`, `/v1/agent/check`, `/v1/agent/results`, `/v1/agent/result` | forward and check an application's commands, and compare their results |
 //! | `/v1/agent/stopping` | tell the leader that a server has begun to stop |
 //! | `/v1/agent/watches` | the leader's indexes for the watches of a server that is not current |
@@ -30,7 +29,6 @@ use crate::cluster::membership;
 use crate::cluster::membership::endpoints::agent::to_api_member;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::replica::Replica;
-use crate::compat::cluster::reports as compat;
 use crate::config::Mode;
 use crate::maintenance::backup::endpoints::Backups;
 
@@ -76,7 +74,7 @@ async fn reload(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
     let reloaded = tokio::spawn(async move { server.reloader.reread().await }).await;
     reloaded.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))?.map_err(|error| {
         log_refusal(&error);
-        ApiError::Failed(format!("nothing was changed: {error}"))
+        ApiError::Refused(format!("nothing was changed: {error}"))
     })?;
     Ok(Reply::empty())
 }
@@ -169,11 +167,9 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
-    let unreachable = compat::leader_unreachable_in_term(&membership.cluster);
     let application = BTreeMap::from([
         ("format_in_force", membership.replica.progress.format().to_string()),
         ("stalled", membership.replica.status().cause().unwrap_or_default().to_owned()),
-        ("leader_unreachable_in_term", unreachable.map_or_else(String::new, |term| term.to_string())),
     ]);
     let groups =
         [("raft", raft), ("consul", consul), ("disk", disk), ("security", server.monitor.posture().stats())];

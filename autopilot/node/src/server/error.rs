@@ -121,7 +121,7 @@ pub enum StartError {
         theirs: EntryId,
     },
     /// `peers.json` would recover a server whose side an operator has given up.
-    #[error("data_dir {}: peers.json was not applied, and no data was changed: {}", .path.display(), raft::repair::plan::CHOSEN_AGAINST)]
+    #[error("data_dir {}: peers.json was not applied, and no data was changed: {}", .path.display(), raft::internals::repair::plan::CHOSEN_AGAINST)]
     ChosenAgainst {
         /// The configured `data_dir`.
         path: PathBuf,

@@ -8,7 +8,7 @@ use autopilot_operator::Operator;
 use autopilot_operator::http::Endpoint;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raft::storage::Scrubber;
+use raft::internals::Scrubber;
 use tokio::sync::mpsc;
 
 use crate::cluster::replica::Replica;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use raft::internals::current_keys;
 use raft::transport::tls::Keyring;
 use raft::{ReloadError, ReloadableConfig};
 
@@ -151,9 +152,9 @@ impl Reloader {
 
 /// Activates the cluster keys, and describes them if they have changed.
 fn replace_keys(keyring: &Keyring, key: &KeyConfig) -> Result<Option<String>, ReloadError> {
-    let before = keyring.current();
+    let before = current_keys(keyring);
     keyring.replace(&key.keys, key.plaintext()).map_err(refused)?;
-    let keys = keyring.current();
+    let keys = current_keys(keyring);
     if (keys.ids(), keys.plaintext()) == (before.ids(), before.plaintext()) {
         return Ok(None);
     }
@@ -176,7 +177,7 @@ fn check_security(
     if let Err(error) = settings.check_exposure() {
         tracing::warn!("a start with these settings would be refused: {error}");
     }
-    let running = monitor.security.keyring.current();
+    let running = current_keys(&monitor.security.keyring);
     match &security.cluster_key {
         Some(_) if monitor.security.all_certificates().next().is_some() => {
             return Err(refused(

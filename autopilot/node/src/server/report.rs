@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use autopilot::Supervisor;
 use autopilot::health::MemberReport;
@@ -14,8 +13,7 @@ use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::DiskGuard;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::report::{CANDIDATE, PATH, Problems, Report};
-use crate::cluster::reports::{links, poll};
-use crate::compat::cluster::reports as compat;
+use crate::cluster::reports::{links, outdated, poll};
 use crate::machine::work;
 use crate::maintenance::conditions::Conditions;
 use crate::server::monitor::SecurityMonitor;
@@ -54,9 +52,10 @@ impl Reporter {
         report.member.findings.extend(self.monitor.security.capacity.finding(&config.node_name));
         report.member.findings.extend(self.monitor.security.rejected_renewal(&config.node_name));
         report.member.findings.extend(progress.findings(&config.node_name));
+        report.member.findings.extend(outdated::findings(&self.replica.cluster));
         report.scripts = application.is_typed().then(|| application.scripts.clone());
         report.migrations_id = application.migrations_id;
-        report.builds = self.conditions.repairer.builds();
+        report.builds = Some(self.conditions.repairer.builds());
         report.records_results = true;
         report.revision = application.revision;
         report.free_bytes = self.disk.free_bytes.lock().filter(|_| application.is_durable);
@@ -74,25 +73,22 @@ impl Reporter {
         tokio::join!(
             links::run(cluster()),
             poll::run(Arc::clone(&self.replica), || self.report(), candidates, record_backup),
-            compat::push(cluster(), || self.disk.local_shortage(), || self.monitor.security.expires())
+            outdated::run(&self.replica.cluster)
         );
     }
 
     pub(super) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let report = async |reporter: Arc<Self>, call: Arc<Call>| {
             let reports = &reporter.replica.cluster.reports;
-            *reports.polled_at.lock() = Some(Instant::now());
             reports.name_candidates(call.params.all(CANDIDATE).map(Into::into).collect());
             Ok(Reply::json(&call, &reporter.report()))
         };
         let progress = async |reporter: Arc<Self>, call: Arc<Call>| {
             Ok(Reply::json(&call, &reporter.replica.progress.work.status()))
         };
-        let own = Routes::new(Arc::clone(self))
+        Routes::new(Arc::clone(self))
             .route(Method::GET, PATH, Place::Local, Permission::Server, report)
-            .route(Method::GET, work::PATH, Place::LeaderUnlessStale, Permission::OperateOrServer, progress);
-        let conditions = Arc::clone(&self.conditions);
-        let condition = move || (conditions.repairer.quarantine(), conditions.schedule.status());
-        [own.finish(), compat::endpoints(&self.replica.cluster, condition)].concat()
+            .route(Method::GET, work::PATH, Place::LeaderUnlessStale, Permission::OperateOrServer, progress)
+            .finish()
     }
 }

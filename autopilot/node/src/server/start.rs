@@ -169,8 +169,10 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     if let Some(open) = settings.exposure() {
         tracing::warn!("this server is open to other machines: {open}; keep it inside a trusted network");
     }
-    for setting in settings.implied() {
-        tracing::info!("reconcile_interval implies {setting}; set that key to choose another value");
+    if let Some(interval) = settings.implied_check_interval() {
+        tracing::info!(
+            "reconcile_interval implies check_interval = {interval:?}; set that key to choose another value"
+        );
     }
     let supervisor = start_autopilot(&replica, &settings, own_promoter.clone(), &ledger_arrival);
     let formats = Formats::new(Arc::clone(&replica), initial_state);

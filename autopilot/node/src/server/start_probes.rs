@@ -6,7 +6,8 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use autopilot_operator::http::{NOT_APPLIED, Reply};
+use autopilot_operator::http::Reply;
+use autopilot_operator::internals::NOT_APPLIED;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use tokio::net::TcpListener;

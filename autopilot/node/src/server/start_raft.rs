@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use autopilot_operator::Metrics;
+use raft::internals::Repairs;
 use raft::recovery::{self, RecoverError};
 use raft::storage::{DataDirectory, LogOptions, SnapshotStore as _, StorageError};
 use raft::transport::{TcpTransport, Transport};
@@ -15,7 +16,6 @@ use super::cluster_name;
 use super::error::StartError;
 use super::raft_port::SharedTransport;
 use crate::cluster::peer_client::PeerClient;
-use crate::compat::maintenance as compat;
 use crate::config::AgentConfig;
 use crate::machine::progress::Progress;
 use crate::maintenance::recovery::detach::{self, DetachError};
@@ -104,7 +104,7 @@ impl RaftStart {
         }
         let raft = started?;
         if record::load(&self.config.data_dir).diverged.is_some() {
-            raft.set_quarantined(true).await;
+            Repairs(&raft).set_quarantined(true).await;
         }
         Ok(raft)
     }
@@ -156,7 +156,7 @@ impl RaftStart {
     fn builder(&self, directory: &mut DataDirectory, machine: Machine) -> Result<RaftBuilder, StartError> {
         let failed = |cause| StartError::DataDir { path: self.config.data_dir.clone(), cause };
         let mut builder = Raft::builder(self.id.clone(), machine);
-        if let Some((cluster, successor)) = compat::stored_fence(&self.config.data_dir) {
+        if let Some((cluster, successor)) = record::stored_fence(&self.config.data_dir) {
             builder = builder.superseded(cluster, successor);
         }
         if let Some(schedule) = self.snapshot_schedule {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use autopilot_operator::clock::date_of_unix_ms;
+use autopilot_operator::internals::date_of_unix_ms;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -32,14 +32,6 @@ fn is_shared(path: &Path) -> bool {
 /// Call it before a file is overwritten, so that another hard link, as in a copy by `cp -al`, keeps the old content.
 pub(crate) fn remove_if_shared(path: &Path) -> io::Result<()> {
     if is_shared(path) { fs::remove_file(path) } else { Ok(()) }
-}
-
-/// Creates an unlinked file, which is freed when closed, even after a crash.
-pub(crate) fn unlinked(directory: &Path) -> io::Result<File> {
-    let path = directory.join(format!("{:016x}.tmp", rand::random::<u64>()));
-    let file = create(&path)?;
-    fs::remove_file(path)?;
-    Ok(file)
 }
 
 /// Renames a synced file durably.

@@ -47,6 +47,9 @@ pub(crate) const FEWER_VOTERS: &str = "fewer-voters";
 /// Some servers do not support the application's new format, or cannot run its migration, so the old one stays in force.
 /// Remedy: upgrade or remove them, or free the disk space that the note names.
 pub(crate) const FORMAT_PENDING: &str = "format-pending";
+/// A member runs a release before 0.1.6, which cannot be mixed with this one.
+/// Remedy: upgrade it to 0.1.6, and then to this release.
+pub(crate) const OUTDATED_RELEASE: &str = "outdated-release";
 /// A server's build cannot apply an entry. It copies the state of a server that can, or awaits the result of a server or
 /// version that is missing.
 /// Remedy: if the finding stays, start the previous version on the server that it names, and deploy a build that also handles

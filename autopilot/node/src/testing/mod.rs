@@ -29,8 +29,7 @@
 #![allow(clippy::missing_panics_doc, reason = "the module's documentation says when")]
 
 pub mod fuzz;
-#[doc(hidden)]
-pub mod support;
+pub(crate) mod support;
 
 mod cluster;
 mod replicas;

@@ -2,7 +2,7 @@
 
 use autopilot_node::Setup;
 use autopilot_node::axum::Router;
-use autopilot_node::testing::support::discard;
+use autopilot_node::internals::support::discard;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use autopilot_node::gossip::JoinError;
-use autopilot_node::testing::support::TIMEOUT;
+use autopilot_node::internals::support::TIMEOUT;
 use autopilot_node::{COMMAND_BYTES_MAX, Error, Node, StartError};
 use tokio::task::JoinSet;
 

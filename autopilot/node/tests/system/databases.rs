@@ -1,5 +1,6 @@
 //! What the node does for every `Durable` state, on a database whose failures the test controls.
 
+use raft::internals::Repairs;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -263,7 +264,7 @@ async fn log_is_compacted_only_up_to_a_synced_commit() {
     for expected in 2..6 {
         cluster.node(leader).propose(&json!(0)).await.unwrap();
         rows(cluster.node(follower)).await.unwrap();
-        cluster.node(follower).raft().compact_to_checkpoint().await.unwrap();
+        Repairs(cluster.node(follower).raft()).compact_to_checkpoint().await.unwrap();
         // As in a power cut, the stop writes nothing.
         let fault = fail(&cluster.data_dir(follower), "sync", "no power");
         cluster.crash(follower).await;

@@ -23,8 +23,10 @@ mod upgrades;
 use std::path::Path;
 use std::time::Duration;
 
+use autopilot_node::internals::support::{
+    bootstrap, keep_leader, quick_elections, tolerate_load, wait_until,
+};
 use autopilot_node::testing::TestCluster;
-use autopilot_node::testing::support::{bootstrap, keep_leader, quick_elections, tolerate_load, wait_until};
 use autopilot_node::{Builder, Error, Node, Replicated, StartError};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use autopilot_node::Setup;
+use autopilot_node::internals::support::{discard, wait_until};
 use autopilot_node::process::Args;
-use autopilot_node::testing::support::{discard, wait_until};
 use clap::{Args as _, FromArgMatches};
 use serde_json::json;
 

@@ -167,7 +167,7 @@ pub(crate) async fn safe_to_stop(context: Arc<Context>, request: Arc<Call>) -> R
         None => autopilot.safe_to_stop(server).await?,
         Some(_) => {
             let (state, overrides) = (autopilot.compute_state().await?, autopilot.overrides().await?);
-            autopilot::core::safe_to_stop(&state, &overrides, &server, autopilot.now())
+            autopilot::internals::safe_to_stop(&state, &overrides, &server, autopilot.now())
         }
     };
     let mut reasons: Vec<_> = reasons.iter().map(|reason| Reason::new(reason.code(), reason)).collect();

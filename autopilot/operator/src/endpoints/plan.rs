@@ -36,7 +36,7 @@ pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result
     let servers = state.servers.values().filter(|server| selected.as_ref().is_none_or(|id| *id == server.id));
     let plan = autopilot.last_plan();
     let mut explained: Vec<Explained> = servers
-        .filter_map(|server| Some((server, autopilot::core::explain(&state, &plan, &server.id)?)))
+        .filter_map(|server| Some((server, autopilot::internals::explain(&state, &plan, &server.id)?)))
         .map(|(server, explanation)| explanation_response(explanation, server, state.at))
         .collect();
     let names = target::names(&context);
@@ -147,14 +147,14 @@ pub(crate) async fn prune(context: Arc<Context>, request: Arc<Call>) -> Result<R
 pub(crate) async fn inputs(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let last = request.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;
-    let rounds = autopilot.rounds().await?;
+    let rounds = autopilot.recorded_rounds().await?;
     let clock = ClockReading::of(&autopilot);
     let skipped = rounds.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
     // A large cluster yields tens of thousands of entries, too many for an async worker.
     let write = move || {
         let mut text = String::new();
         for round in rounds.iter().skip(skipped) {
-            text.push_str(&clock.line(&round.record, &round.evidence, round.settings.as_deref()));
+            text.push_str(&clock.line(&round.record, round.settings.as_deref()));
             text.push('\n');
         }
         text

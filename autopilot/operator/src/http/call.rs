@@ -316,7 +316,6 @@ fn reject_cross_origin_write(method: &Method, headers: &HeaderMap) -> Result<(),
 
 /// Returns whether only this server's pages can use this host name. Any other name is open to DNS rebinding by its
 /// owner.
-#[doc(hidden)]
 #[must_use]
 pub fn is_rebinding_safe(host: &str) -> bool {
     let name = match host.strip_prefix('[') {

@@ -52,8 +52,12 @@ pub enum ApiError {
     NoLeader,
     /// The leader is temporarily unable to serve it (500); a retry is safe.
     Unavailable(String),
-    /// The request failed for another reason (500).
+    /// The request was refused for another reason (500). Nothing was changed, and a retry fails again.
+    Refused(String),
+    /// The request failed for another reason (500), and may have changed something.
     Failed(String),
+    /// The command was applied once, and only its response is missing (500). Do not repeat it.
+    Applied(String),
     /// The change may or may not have been made (500); read before a retry.
     OutcomeUnknown(String),
 }
@@ -61,9 +65,9 @@ pub enum ApiError {
 impl ApiError {
     /// Returns whether the command was applied.
     #[must_use]
-    pub fn outcome(&self) -> CommandOutcome {
+    pub const fn outcome(&self) -> CommandOutcome {
         match self {
-            _ if self.was_applied() => CommandOutcome::Applied,
+            Self::Applied(_) => CommandOutcome::Applied,
             Self::Failed(_) | Self::OutcomeUnknown(_) => CommandOutcome::Unknown,
             _ => CommandOutcome::NotApplied,
         }
@@ -88,9 +92,12 @@ impl ApiError {
             Self::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
             Self::DiskFull(_) => StatusCode::INSUFFICIENT_STORAGE,
             Self::NotImplemented(_) => StatusCode::NOT_IMPLEMENTED,
-            Self::NoLeader | Self::Unavailable(_) | Self::Failed(_) | Self::OutcomeUnknown(_) => {
-                StatusCode::INTERNAL_SERVER_ERROR
-            }
+            Self::NoLeader
+            | Self::Unavailable(_)
+            | Self::Refused(_)
+            | Self::Failed(_)
+            | Self::Applied(_)
+            | Self::OutcomeUnknown(_) => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }
@@ -108,8 +115,10 @@ impl fmt::Display for ApiError {
             | Self::Busy(text)
             | Self::DiskFull(text)
             | Self::Unavailable(text)
+            | Self::Refused(text)
             | Self::Failed(text)
             | Self::OutcomeUnknown(text) => f.write_str(text),
+            Self::Applied(problem) => write!(f, "the command was applied once, but {problem}"),
             Self::TooLarge { limit } => {
                 write!(f, "Request body too large, max size: {limit} bytes; send less")
             }
@@ -130,7 +139,7 @@ impl From<ProposeError> for ApiError {
             ProposeError::Overloaded => Self::Unavailable(error.to_string()),
             ProposeError::AwaitsChoice => ReadError::AwaitsChoice.into(),
             _ if error.may_be_applied() => Self::OutcomeUnknown(error.to_string()),
-            _ => Self::Failed(error.to_string()),
+            _ => Self::Refused(error.to_string()),
         }
     }
 }
@@ -168,13 +177,14 @@ impl From<RequestError> for ApiError {
                 Self::Conflict(format!("{error}; retry after that override is lifted or expires"))
             }
             RequestError::Cluster(ClusterError::Invalid(_)) => {
-                Self::Failed(format!("{error} [invalid-request]"))
+                Self::Refused(format!("{error} [invalid-request]"))
             }
             RequestError::Stopped
             | RequestError::NotStored { .. }
             | RequestError::Cluster(ClusterError::OutcomeUnknown { .. }) => {
                 Self::OutcomeUnknown(error.to_string())
             }
+            _ if error.code().is_some() => Self::Refused(error.to_string()),
             _ => Self::Failed(error.to_string()),
         }
     }

@@ -4,16 +4,14 @@
 
 pub mod params;
 
-mod call;
-mod error;
-mod reply;
-mod routes;
-mod streaming;
+pub(crate) mod call;
+pub(crate) mod error;
+pub(crate) mod reply;
+pub(crate) mod routes;
+pub(crate) mod streaming;
 
-#[doc(hidden)]
-pub use call::is_rebinding_safe;
-pub use call::{Call, DRAIN_BYTES_MAX, SMALL_BYTES};
-pub use error::{ApiError, CommandOutcome, MAY_HAVE_BEEN_MADE};
-pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget, SharedReply};
-pub use routes::{Access, Direct, Endpoint, Gateway, Permission, Place, Routes, not_found, router, run_on};
-pub use streaming::{PIECE_BYTES, Source};
+pub use call::Call;
+pub use error::{ApiError, CommandOutcome};
+pub use reply::Reply;
+pub use routes::{Access, Direct, Endpoint, Gateway, Permission, Place, Routes, router};
+pub use streaming::Source;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::error::ApiError;
 use crate::duration;
@@ -151,15 +151,19 @@ pub fn decode(text: &str, plus_is_space: bool) -> Result<String, ApiError> {
         .ok_or_else(|| ApiError::BadRequest(format!("{text:?} is not percent-encoded UTF-8")))
 }
 
-/// Percent-encodes everything except letters, digits, `-._~` and the ASCII characters in `kept`.
+/// All characters but letters, digits and `-._~`.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// Percent-encodes a value in a query, or one segment of a path.
 #[must_use]
-pub fn encode(text: &str, kept: &str) -> String {
-    let is_kept = |c: char| "-._~".contains(c) || kept.contains(c);
-    let encode = |c: char| match is_kept(c) {
-        true => c.to_string(),
-        false => utf8_percent_encode(c.encode_utf8(&mut [0; 4]), NON_ALPHANUMERIC).to_string(),
-    };
-    text.chars().map(encode).collect()
+pub fn encode(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// Like [`encode`], but keeps slashes.
+#[must_use]
+pub fn encode_path(text: &str) -> String {
+    utf8_percent_encode(text, const { &RESERVED.remove(b'/') }).to_string()
 }
 
 #[cfg(test)]
@@ -205,6 +209,6 @@ mod tests {
     #[test]
     fn percent_encoding_round_trips() {
         let text = "a/b c&d=ü%";
-        assert_eq!(decode(&encode(text, ""), true).as_deref(), Ok(text));
+        assert_eq!(decode(&encode(text), true).as_deref(), Ok(text));
     }
 }

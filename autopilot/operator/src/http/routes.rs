@@ -232,7 +232,7 @@ impl<S: Send + Sync + 'static> Routes<S> {
     }
 
     /// Tells the [`Place::Anywhere`] or [`Place::Watch`] endpoint added last which responses would exceed
-    /// [`SMALL_BYTES`](super::SMALL_BYTES), by the local state. A follower serves those itself, like `consistent` requests,
+    /// 16 KiB, by the local state. A follower serves those itself, like `consistent` requests,
     /// so that they wait for its memory and not for the leader's. The function must not block.
     pub fn large_if(mut self, is_large: fn(&S, &Call) -> bool) -> Self {
         if let Some(last) = self.endpoints.last_mut() {
@@ -264,7 +264,7 @@ pub trait Gateway: Send + Sync + 'static {
     async fn serve(&self, call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError>;
 
     /// Waits until there is memory for a body of up to `bytes`, before it is read. It is called only for bodies above
-    /// [`SMALL_BYTES`](super::SMALL_BYTES). Keep the reservation in the call's extensions.
+    /// 16 KiB. Keep the reservation in the call's extensions.
     ///
     /// # Errors
     /// The request is refused.

@@ -4,6 +4,7 @@ pub mod policy;
 
 mod rules;
 mod stored;
+mod stored_policy;
 
 pub use policy::Policy;
 pub use rules::{ByRules, META_ZONE, PromoterKind, Rules};

@@ -275,7 +275,7 @@ mod tests {
             let known = inputs.known.servers.get_mut(&ServerId::from(id)).expect("known");
             known.meta = BTreeMap::from([(META_ZONE.to_owned(), zone.to_owned())]).into();
         }
-        let state = autopilot::core::Round::run(&inputs, &Rules::default().promoter()).state;
+        let state = autopilot::core::Round::decide(&inputs, &Rules::default().promoter()).state;
         let domains = state.domain_tolerance.expect("servers have zones");
         assert_eq!((domains.worst, domains.best), (0, 1), "two of three voters are in zone a");
         assert!(!domains.domains["a"].expendable && domains.domains["b"].expendable);

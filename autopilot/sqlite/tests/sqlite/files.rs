@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
 
-use autopilot_node::testing::support::wait_until;
+use autopilot_node::internals::support::wait_until;
 use autopilot_node::{DatabaseResult, Durable, FailureKind};
 use autopilot_sqlite::Sqlite;
 use autopilot_sqlite::rusqlite::Connection;

@@ -6,9 +6,9 @@ mod shop;
 
 use std::{fs, io};
 
+use autopilot_node::internals::support::{bootstrap, keep_leader, tolerate_load, wait_until};
 use autopilot_node::raft::{Configuration, Server};
 use autopilot_node::testing::TestCluster;
-use autopilot_node::testing::support::{bootstrap, keep_leader, tolerate_load, wait_until};
 use autopilot_sqlite::rusqlite::Connection;
 use autopilot_sqlite::{Command, Node, builder, read, write_backup};
 

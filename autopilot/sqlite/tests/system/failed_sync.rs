@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{env, fs, thread};
 
-use autopilot_node::testing::support::wait_until;
+use autopilot_node::internals::support::wait_until;
 use autopilot_node::{Durable, FailureKind};
 use autopilot_sqlite::Sqlite;
 use autopilot_sqlite::rusqlite::Connection;

@@ -13,8 +13,8 @@ mod upgrades;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use autopilot_node::internals::support::{TIMEOUT, quick_elections, tolerate_load, wait_until};
 use autopilot_node::testing::TestCluster;
-use autopilot_node::testing::support::{TIMEOUT, quick_elections, tolerate_load, wait_until};
 use autopilot_node::{Builder, Node};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

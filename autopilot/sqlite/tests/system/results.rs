@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use autopilot_node::testing::support::{TIMEOUT, bootstrap, tolerate_load, wait_until};
+use autopilot_node::internals::support::{TIMEOUT, bootstrap, tolerate_load, wait_until};
 use autopilot_sqlite::rusqlite::Connection;
 use autopilot_sqlite::{Command, Context, Node, builder, read};
 

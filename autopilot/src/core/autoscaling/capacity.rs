@@ -67,7 +67,7 @@ impl Roster {
         let serves = |it: &RosterEntry| {
             it.phase == Phase::Serving
                 && round.member(it).is_some_and(|it| it.health.healthy && it.health.doubts.is_empty())
-                && !inputs.overrides().drained.contains_key(&it.machine.id)
+                && !inputs.overrides.drained.contains_key(&it.machine.id)
         };
         let mut counted = self.0.values().filter(|it| !it.never_votes);
         !matches!(round.voter_count(), VoterCount::Migrating(_))
@@ -90,9 +90,9 @@ impl RosterEntry {
         let (Tracked { inputs, state, .. }, id) = (*round, &self.machine.id);
         self.slot != Slot::Assigned
             && self.unique_writes.is_none()
-            && !round.evidence.is_last_with_state(id, state)
+            && !round.inputs.evidence.is_last_with_state(id, state)
             && !round.votes(self)
-            && !inputs.overrides().is_blocked(id, inputs.now)
+            && !inputs.overrides.is_blocked(id, inputs.now)
     }
 
     fn is_dead(&self, round: &Tracked<'_>) -> bool {
@@ -118,9 +118,9 @@ impl RosterEntry {
             // Otherwise a listing would renew itself, although the promoter wants the server.
             && (server.never_votes() || is_unwanted)
             // The machines that are listed may all be terminated at once, and so be the last with their state.
-            && round.evidence.distinct_states().all(|holders| !holders.contains(&server.id))
+            && round.inputs.evidence.distinct_states().all(|holders| !holders.contains(&server.id))
             // A promoter need not announce its upgrade.
             && voters.all(|it| it.version == server.version)
-            && round.evidence.report(&server.id).is_none_or(|report| report.findings.is_empty())
+            && round.inputs.evidence.report(&server.id).is_none_or(|report| report.findings.is_empty())
     }
 }

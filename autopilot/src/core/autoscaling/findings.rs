@@ -4,7 +4,7 @@ use super::tracked::Tracked;
 use super::zones::Zones;
 use crate::core::safety::voter_count::VoterCount;
 use crate::model::{
-    Action, Capacity, Finding, Machine, NodeStatus, Reason, Roster, RosterEntry, Slot, UniqueWrites,
+    Action, Capacity, Finding, Machine, NodeStatus, Reason, Remedy, Roster, RosterEntry, Slot, UniqueWrites,
 };
 use crate::notes;
 
@@ -73,7 +73,7 @@ impl Roster {
             let id = &it.machine.id;
             let tolerance = zones.tolerance_without(it);
             let (is_listed, leads) =
-                (round.evidence.listed.contains_key(id), round.state.leader.as_ref() == Some(id));
+                (round.inputs.evidence.listed.contains_key(id), round.state.leader.as_ref() == Some(id));
             (it.unique_writes.is_none(), is_listed, tolerance, is_surplus(it), !leads, it.since)
         };
         let Machine { id, name, .. } = &voters().max_by_key(rank)?.machine;
@@ -90,7 +90,7 @@ impl Roster {
             round.is_stated_for(it)
                 && round.member(it).is_some_and(|it| it.health.is_stable(stabilization, round.inputs.now))
                 // One that was listed may be about to go, unless it only has the name of such a server.
-                && (it.slot == Slot::Pending || !round.evidence.listed.contains_key(&it.machine.id))
+                && (it.slot == Slot::Pending || !round.inputs.evidence.listed.contains_key(&it.machine.id))
                 && capacity.terminable.iter().all(|listed| listed.machine.id != it.machine.id)
         };
         let (count, wanted) = (self.0.values().filter(stays).count(), round.servers_min());
@@ -109,11 +109,14 @@ impl Roster {
             ),
             false => "one".to_owned(),
         };
-        let text = format!(
+        let introduction = format!(
             "{count} servers run instead of {wanted}, and none is known to be spare; unless an upgrade or a refresh is under \
-             way, run `autopilot leave` on {which}, or raise the size (set-config --wanted-servers {count})"
+             way,"
         );
-        Some(Finding::new(notes::SURPLUS_SERVERS, text))
+        Some(Finding::with_remedy(
+            notes::SURPLUS_SERVERS,
+            Remedy { introduction, remove: Some(which), wanted_servers: count },
+        ))
     }
 }
 
@@ -123,7 +126,7 @@ fn unique_writes(entry: &RosterEntry, round: &Tracked<'_>) -> Option<Finding> {
         UniqueWrites::Reported => "was reported to hold",
         UniqueWrites::Dropped => "was dropped by a recovery, and may hold",
     };
-    let report = round.evidence.report(id).filter(|it| it.unique_writes.is_some());
+    let report = round.inputs.evidence.report(id).filter(|it| it.unique_writes.is_some());
     // While it runs, its own finding is more exact.
     if report.is_some_and(|it| !it.findings.is_empty()) {
         return None;
@@ -151,21 +154,21 @@ fn undecided(entry: &RosterEntry) -> Finding {
 fn too_small(round: &Tracked<'_>) -> Option<Finding> {
     let needed = round.servers_min();
     let stated = round.config.wanted_servers.filter(|stated| *stated < needed)?;
-    let text = format!(
+    let introduction = format!(
         "the stated size is {stated}, but the voter target or min_quorum needs {needed} servers, so that many are wanted; lower \
-         those, or raise the size (set-config --wanted-servers {needed})"
+         those,"
     );
-    Some(Finding::new(notes::SIZE_TOO_SMALL, text))
+    Some(Finding::with_remedy(
+        notes::SIZE_TOO_SMALL,
+        Remedy { introduction, remove: None, wanted_servers: needed },
+    ))
 }
 
 /// Some applications report `Left` after mere silence, which makes a removal final.
 fn alive_after_leaving(round: &Tracked<'_>) -> impl Iterator<Item = Finding> {
     let Tracked { inputs, state, .. } = *round;
-    let left = inputs
-        .history()
-        .tombstones
-        .values()
-        .filter(|it| it.why == Reason::Failed { status: NodeStatus::Left });
+    let left =
+        inputs.history.tombstones.values().filter(|it| it.why == Reason::Failed { status: NodeStatus::Left });
     let known =
         left.filter(|it| state.server(&it.id).is_none()).filter_map(|it| inputs.known.servers.get(&it.id));
     known.filter(|it| it.node_status == NodeStatus::Alive).map(|it| {

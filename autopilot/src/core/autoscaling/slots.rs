@@ -152,7 +152,7 @@ impl Roster {
             let is_down = round.member(it).is_none_or(|it| !it.health.healthy);
             let tolerance = zones.tolerance_without(it);
             // One that is listed or down may be the one that is being terminated, so no other takes its turn.
-            let is_listed = round.evidence.listed.contains_key(id);
+            let is_listed = round.inputs.evidence.listed.contains_key(id);
             (
                 it.is_overdue,
                 is_listed,

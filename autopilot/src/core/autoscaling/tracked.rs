@@ -1,7 +1,6 @@
 //! A finished round, as the roster sees it.
 
 use crate::core::input::contact;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
 use crate::core::safety::voter_count::VoterCount;
@@ -13,7 +12,6 @@ use crate::promoter::Requirements;
 #[derive(Clone, Copy)]
 pub(crate) struct Tracked<'a> {
     pub(crate) inputs: &'a Inputs,
-    pub(crate) evidence: &'a Evidence,
     pub(crate) settings: &'a Settings,
     pub(crate) state: &'a State,
     pub(crate) plan: &'a Plan,

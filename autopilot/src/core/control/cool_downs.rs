@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_types::Time;
 
 use crate::core::input::contact::may_be_running;
-use crate::core::input::inputs::CoolDown;
+use crate::core::input::inputs::{CoolDown, CoolDownCause};
 use crate::model::{ClusterError, ClusterView, Step};
 
 /// The minimum number of reconcile intervals before a failed step is retried (its cool-down), so that other steps get a
@@ -57,7 +57,7 @@ impl CoolDowns {
         self.make_room();
         let others = u32::try_from(self.0.len()).unwrap_or(u32::MAX);
         let until = now + reconcile_interval.saturating_mul(COOL_DOWN_INTERVALS + others);
-        self.0.push(CoolDown { step: step.clone(), until, error: error.to_string() });
+        self.0.push(CoolDown { step: step.clone(), until, cause: CoolDownCause::Failed(error.to_string()) });
     }
 
     fn make_room(&mut self) {

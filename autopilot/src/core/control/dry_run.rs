@@ -8,9 +8,7 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
 use super::round::Round;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
-use crate::core::input::reuse::RoundBuffers;
 use crate::core::input::settings::Settings;
 use crate::core::safety::voter_count;
 use crate::core::update::progress;
@@ -71,36 +69,35 @@ pub struct Preview {
 }
 
 impl Preview {
-    pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
-        DryRunPlan::simulate(inputs, evidence, promoter, true).0
+    /// Simulates rounds from these inputs, as [`DryRunPlan::compute`] does.
+    #[must_use]
+    pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        DryRunPlan::simulate(inputs, promoter, true).0
     }
 
     /// Also predicts the capacity, from a copy of the leader's roster.
     #[cfg(feature = "tokio")]
     pub(crate) fn with_capacity(
-        (inputs, evidence): (&Inputs, &Evidence),
+        inputs: &Inputs,
         promoter: &dyn Promoter,
         mut roster: crate::model::Roster,
         config: crate::model::CapacityConfig,
     ) -> Self {
-        let (preview, inputs, plan) = DryRunPlan::simulate(inputs, evidence, promoter, true);
-        let (settings, required) = (&Settings::of(&inputs, evidence), &promoter.requirements());
+        let (preview, simulated, plan) = DryRunPlan::simulate(inputs, promoter, true);
+        let inputs = Inputs { evidence: inputs.evidence.clone(), ..simulated };
+        let (settings, required) = (&Settings::of(&inputs), &promoter.requirements());
         let (inputs, state, plan) = (&inputs, &preview.state, &plan);
-        let round = &crate::core::autoscaling::tracked::Tracked {
-            inputs,
-            evidence,
-            settings,
-            state,
-            plan,
-            required,
-            config,
-        };
+        let round =
+            &crate::core::autoscaling::tracked::Tracked { inputs, settings, state, plan, required, config };
         roster.update(round);
         Self { capacity: roster.capacity(round), ..preview }
     }
 
-    /// See [`Preview::settle_health`].
-    pub(crate) fn settle_health_with(inputs: &mut Inputs, evidence: &Evidence, views: &[ClusterView]) {
+    /// Brings the health in `inputs` to its steady state, for a preview of different health thresholds.
+    ///
+    /// The recorded health checks used the old thresholds, so they are discarded. Each server gets the upper quartile
+    /// of its last contact and lag in `views`, and a history in which all checks had the same result.
+    pub fn settle_health(inputs: &mut Inputs, views: &[ClusterView]) {
         let last = inputs.view.last.index;
         for (id, stats) in &mut inputs.view.stats {
             let samples = || views.iter().filter_map(|view| Some((view, view.stats.get(id)?)));
@@ -112,15 +109,13 @@ impl Preview {
                 stats.last_index = LogIndex(last.0.saturating_sub(lag));
             }
         }
-        inputs.history_mut().servers.values_mut().for_each(|history| history.samples = 0);
+        inputs.history.servers.values_mut().for_each(|history| history.samples = 0);
         let exceeds = |it: &HealthReason| {
             matches!(it, HealthReason::LastContact { .. } | HealthReason::TrailingLogs { .. })
         };
-        for (id, server) in
-            Round::decide(inputs, evidence, &StablePromoter, &mut RoundBuffers::default()).state.servers
-        {
+        for (id, server) in Round::decide(inputs, &StablePromoter).state.servers {
             let fails = server.health.failed_checks().any(exceeds);
-            if let Some(history) = inputs.history_mut().servers.get_mut(&id).filter(|_| fails) {
+            if let Some(history) = inputs.history.servers.get_mut(&id).filter(|_| fails) {
                 history.samples = u32::MAX;
             }
         }
@@ -137,34 +132,34 @@ impl DryRunPlan {
     /// The maximum number of simulated steps.
     pub const STEPS_MAX: usize = 64;
 
-    #[doc(hidden)]
-    pub fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
-        Self::simulate(inputs, evidence, promoter, false).0.proposal
+    /// Simulates rounds from these inputs. It does so even if automatic changes are paused or disabled, because an
+    /// operator decides whether to apply the plan.
+    #[must_use]
+    pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        Self::simulate(inputs, promoter, false).0.proposal
     }
 
     /// Also returns the inputs and the plan of the last round.
     fn simulate(
         inputs: &Inputs,
-        evidence: &Evidence,
         promoter: &dyn Promoter,
         through_transfers: bool,
     ) -> (Preview, Inputs, Plan) {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
-        simulated.overrides_mut().paused = None;
+        simulated.overrides.paused = None;
         let mut promoter_fault = None;
-        let mut next_evidence = evidence.clone();
-        let mut run = |inputs: &Inputs, after: Option<&PlannedStep>| {
+        let mut run = |inputs: &mut Inputs, after: Option<&PlannedStep>| {
             // A voter keeps its grace period when it loses its vote.
-            next_evidence.voted.extend(after.and_then(|it| it.step.demoted_or_removed()).cloned());
-            let round = Round::decide(inputs, &next_evidence, promoter, &mut RoundBuffers::default());
-            next_evidence.settled_voters =
-                Some(voter_count::settled(&round.state, next_evidence.settled_voters));
-            next_evidence.promoter_memory = round.state.promoter_memory().entries;
+            inputs.evidence.voted.extend(after.and_then(|it| it.step.demoted_or_removed()).cloned());
+            let round = Round::decide(inputs, promoter);
+            inputs.evidence.settled_voters =
+                Some(voter_count::settled(&round.state, inputs.evidence.settled_voters));
+            inputs.evidence.promoter_memory.clone_from(&round.state.promoter_memory);
             promoter_fault =
                 promoter_fault.take().or(round.plan.promoter_fault(&round.state).map(String::from));
             round
         };
-        let mut round = run(&simulated, None);
+        let mut round = run(&mut simulated, None);
         let mut proposal = Self {
             at: inputs.now,
             term: inputs.term,
@@ -190,16 +185,16 @@ impl DryRunPlan {
                         break;
                     }
                 }
-                (None, Some(wake)) => advance_clock(&mut simulated, evidence, wake),
+                (None, Some(wake)) => advance_clock(&mut simulated, wake),
                 (None, None) => {
                     proposal.complete = true;
                     break;
                 }
             }
             // A jump of the simulated clock must not look like a process pause, which suspends removals.
-            *simulated.history_mut() = History { last_state_at: Some(simulated.now), ..round.take_history() };
+            simulated.history = History { last_state_at: Some(simulated.now), ..round.take_history() };
             simulated
-                .history_mut()
+                .history
                 .servers
                 .values_mut()
                 .filter(|history| history.healthy)
@@ -207,7 +202,7 @@ impl DryRunPlan {
             if let Some(planned) = &planned {
                 record_step(&mut simulated, planned);
             }
-            round = run(&simulated, planned.as_ref());
+            round = run(&mut simulated, planned.as_ref());
             if planned.is_some()
                 && let Some(last) = proposal.steps.last_mut()
             {
@@ -226,11 +221,11 @@ impl DryRunPlan {
 }
 
 /// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding.
-fn advance_clock(simulated: &mut Inputs, evidence: &Evidence, wake: Time) {
-    let config = Settings::of(simulated, evidence);
+fn advance_clock(simulated: &mut Inputs, wake: Time) {
+    let config = Settings::of(simulated);
     let elapsed = wake.since(simulated.now);
     simulated.now = wake;
-    let limit = |id: &ServerId| config.contact_limit(evidence.latency(id));
+    let limit = |id: &ServerId| config.contact_limit(simulated.evidence.latency(id));
     for (id, stats) in simulated.view.stats.iter_mut().chain(simulated.fetched.iter_mut().flatten()) {
         if let Some(contact) = stats.last_contact.as_mut().filter(|contact| **contact > limit(id)) {
             *contact = contact.saturating_add(elapsed);
@@ -265,7 +260,7 @@ fn record_step(simulated: &mut Inputs, planned: &PlannedStep) {
         index: None,
         incarnation: None,
     };
-    simulated.history_mut().performed(&planned.step, &details);
+    simulated.history.performed(&planned.step, &details);
 }
 
 impl fmt::Display for DryRunPlan {

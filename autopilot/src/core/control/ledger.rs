@@ -29,8 +29,8 @@ use std::time::Duration;
 use raft_types::{ServerId, Time};
 
 use super::clock::{given_times, shift, shift_history, shift_overrides, shifted_memory};
+use super::stored;
 use super::unique_writes::recovered_as;
-use crate::compat;
 use crate::core::input::hash::fnv;
 use crate::core::input::inputs::Inputs;
 use crate::core::safety::limits;
@@ -50,30 +50,28 @@ const HEADER: &str = "autopilot ledger 1 ";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
     /// The history for the first round.
-    pub memory: History,
+    pub history: History,
     /// The active operator overrides.
-    pub hand: Overrides,
+    pub overrides: Overrides,
     /// Why the health history was rejected, if it was.
     pub refused: Option<LedgerError>,
+    pub(crate) promoter_memory: MemoryEntries,
 }
 
 impl Takeover {
-    /// Returns the active operator overrides.
-    #[must_use]
-    pub const fn overrides(&self) -> &Overrides {
-        &self.hand
-    }
-
-    /// Returns the history for the first round.
-    #[must_use]
-    pub const fn history(&self) -> &History {
-        &self.memory
+    /// Puts the history, the overrides and the promoter's memory into the inputs of the first round. Returns why the health
+    /// history was rejected, if it was.
+    pub fn apply_to(self, inputs: &mut Inputs) -> Option<LedgerError> {
+        (inputs.history, inputs.overrides) = (self.history, self.overrides);
+        inputs.evidence.promoter_memory = self.promoter_memory;
+        self.refused
     }
 }
 
 impl Ledger {
-    /// Creates a ledger from the leader's current state.
-    pub(crate) fn new(
+    /// Creates a ledger from the leader's current state. [`Run::export`](crate::core::Run::export) adds what only a run knows.
+    #[must_use]
+    pub fn new(
         state: &State,
         mut history: History,
         overrides: &Overrides,
@@ -100,7 +98,7 @@ impl Ledger {
                 history,
                 audit: Vec::new(),
                 transfers: Vec::new(),
-                promoter: MemoryEntries::default(),
+                promoter: shifted_memory(&state.promoter_memory, now, ORIGIN),
                 roster: Roster::default(),
                 listings: Listings::default(),
                 recovered_as: None,
@@ -216,8 +214,7 @@ impl Ledger {
     /// Never: every field serializes to JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let stored = compat::ledger::for_encoding(self);
-        let body = serde_json::to_vec(&stored).expect("a ledger always serializes to JSON");
+        let body = serde_json::to_vec(self).expect("a ledger always serializes to JSON");
         let mut bytes = format!("{HEADER}{:016x}\n", fnv(&body)).into_bytes();
         bytes.extend(body);
         bytes
@@ -239,17 +236,20 @@ impl Ledger {
             return Err(LedgerError::Corrupt { what: "checksum mismatch" });
         }
         let mut ledger: Self = serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))?;
-        compat::ledger::after_decoding(&mut ledger);
+        stored::after_decoding(&mut ledger);
         Ok(ledger)
     }
 
-    /// See [`Run::import`](crate::core::Run::import).
-    pub(crate) fn take_over(
+    /// Returns what [`Run::import`](crate::core::Run::import) takes over, and changes nothing.
+    ///
+    /// # Errors
+    /// As for that function.
+    pub fn take_over(
         &self,
         inputs: &Inputs,
         age_min: Duration,
         age: Duration,
-    ) -> Result<(Takeover, MemoryEntries), LedgerError> {
+    ) -> Result<Takeover, LedgerError> {
         self.check_identity(inputs)?;
         let now = inputs.now;
         let mut overrides = self.overrides.clone();
@@ -263,7 +263,7 @@ impl Ledger {
             None => self.history(now),
             Some(_) => self.without_health(inputs, present),
         };
-        let mut history = match inputs.history().last_state_at {
+        let mut history = match inputs.history.last_state_at {
             None => history,
             Some(_) => merge_history(inputs, history),
         };
@@ -273,8 +273,8 @@ impl Ledger {
         // A tombstone is stored before a requested removal, which may then have failed.
         history.tombstones.retain(|id, tombstone| tombstone.is_reversible() || is_removed(&id));
         let from = if refused.is_some() { present } else { ORIGIN };
-        let promoter_memory = shifted_memory(&compat::ledger::promoter_memory(self), from, now);
-        Ok((Takeover { memory: history, hand: overrides, refused }, promoter_memory))
+        let promoter_memory = shifted_memory(&self.stored.promoter, from, now);
+        Ok(Takeover { history, overrides, refused, promoter_memory })
     }
 
     fn history(&self, now: Time) -> History {
@@ -405,7 +405,7 @@ pub(super) fn expire_limits(history: &mut History, config: &Config, now: Time) {
 
 /// Merges into this leader's history the parts of the ledger that it cannot observe by itself.
 fn merge_history(inputs: &Inputs, imported: History) -> History {
-    let mut history = inputs.history().clone();
+    let mut history = inputs.history.clone();
     let stabilization = inputs.config.clone().unwrap_or_default().server_stabilization_time;
     // The poll that shows it may come an update interval later.
     let catch_up_max = Config::STALL_TIMEOUT_MIN * 2 + inputs.stats_age_max / 3;

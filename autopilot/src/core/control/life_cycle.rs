@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use raft_types::{Configuration, ServerId, Time};
 
-use crate::compat;
+use super::stored;
 use crate::core::autoscaling::tracked::Tracked;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
@@ -93,7 +93,7 @@ impl Roster {
             entry.tags.retain(|key, _| !knows_tags || tag_keys.contains(key));
             match state.server(id) {
                 Some(_) => {}
-                None if entry.may_return(inputs.history().tombstones.get(id)) => {
+                None if entry.may_return(inputs.history.tombstones.get(id)) => {
                     entry.enter(Phase::Removed, now);
                 }
                 None => gone.push(id.clone()),
@@ -116,9 +116,7 @@ impl Roster {
     }
 
     fn add_lost_voters(&mut self, inputs: &Inputs, state: &State) {
-        for Tombstone { id, at, .. } in
-            compat::ledger::lost_voters(inputs.history(), state, self.voter_slots())
-        {
+        for Tombstone { id, at, .. } in stored::lost_voters(&inputs.history, state, self.voter_slots()) {
             let entry =
                 RosterEntry { phase: Phase::Removed, slot: Slot::Assigned, ..RosterEntry::new(id, *at) };
             self.0.insert(id.clone(), entry);
@@ -145,7 +143,7 @@ impl Roster {
         for entry in self.0.values_mut() {
             // The previous leader may have removed a silent server just before it failed.
             entry.may_be_removed = entry.phase == Phase::Silent;
-            entry.absent_since = compat::ledger::absent_since(entry).map(|at| at - uncounted);
+            entry.absent_since = stored::absent_since(entry).map(|at| at - uncounted);
             // In a longer time, the server may have returned unobserved.
             entry.is_succeeded &= age <= Ledger::AGE_MAX;
         }
@@ -232,10 +230,10 @@ impl RosterEntry {
         }
         let is_away = !server.health.healthy
             || server.health.is_suspect()
-            || inputs.overrides().is_blocked(&server.id, inputs.now);
+            || inputs.overrides.is_blocked(&server.id, inputs.now);
         self.voted = server.is_voter() || (self.voted && is_away);
         let stabilization = inputs.config.as_ref().map(|it| it.server_stabilization_time).unwrap_or_default();
-        let is_drained = inputs.overrides().drained.contains_key(&server.id);
+        let is_drained = inputs.overrides.drained.contains_key(&server.id);
         if server.is_voter() || is_drained || server.health.is_stable(stabilization, inputs.now) {
             self.is_demoted = false;
         } else if self.voted && server.is_down() {
@@ -245,7 +243,7 @@ impl RosterEntry {
             self.absent_since = None;
             self.is_stop_approved = false;
         }
-        self.is_stop_approved |= inputs.overrides().is_held(&server.id, inputs.now);
+        self.is_stop_approved |= inputs.overrides.is_held(&server.id, inputs.now);
         // The configuration is committed, so no earlier removal is still under way.
         self.may_be_removed = false;
     }
@@ -302,7 +300,7 @@ impl RosterEntry {
 
 /// Returns whether the server's downtime is expected.
 fn is_held(inputs: &Inputs, id: &ServerId) -> bool {
-    let (overrides, now) = (inputs.overrides(), inputs.now);
+    let (overrides, now) = (&inputs.overrides, inputs.now);
     overrides.is_held(id, now)
         || [Some(id), None].into_iter().any(|scope| overrides.maintenance_reason(scope, now).is_some())
 }

@@ -25,7 +25,6 @@ use raft_types::Time;
 
 use super::run::{Run, Trigger};
 use crate::core::explain::conditions::Conditions;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::gate::{Gate, JointPermit, Permit, Purpose};
@@ -90,7 +89,7 @@ pub struct Published<'a> {
     plan: &'a Plan,
     overrides: &'a Overrides,
     conditions: &'a Conditions,
-    round: Option<(&'a Inputs, &'a Evidence)>,
+    round: Option<&'a Inputs>,
 }
 
 impl<'a> Published<'a> {
@@ -107,9 +106,8 @@ impl<'a> Published<'a> {
     }
 
     /// Adds what the round was given, so that the gate can assert the guarantee.
-    #[doc(hidden)]
     #[must_use]
-    pub const fn with_round(self, round: Option<(&'a Inputs, &'a Evidence)>) -> Self {
+    pub const fn with_round(self, round: Option<&'a Inputs>) -> Self {
         Self { round, ..self }
     }
 
@@ -225,13 +223,11 @@ impl Sequence {
     ///
     /// # Panics
     /// After any other operation.
-    #[doc(hidden)]
     pub fn take_permit(&mut self) -> Permit {
         self.permit.take().expect("a step is performed only after the gate")
     }
 
     /// The same for [`Operation::FinishJointChange`].
-    #[doc(hidden)]
     pub fn take_joint_permit(&mut self) -> JointPermit {
         self.joint_permit.take().expect("a joint configuration is finished only after the gate")
     }

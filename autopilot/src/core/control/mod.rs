@@ -17,6 +17,7 @@ pub(crate) mod replay;
 pub(crate) mod round;
 pub(crate) mod run;
 mod stop_holds;
+mod stored;
 mod transfers;
 mod unique_writes;
 mod wake;

@@ -1,5 +1,6 @@
 //! Replays recorded rounds, to show whether another configuration or promoter would have decided differently.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use raft_types::Time;
@@ -8,17 +9,47 @@ use serde::{Deserialize, Serialize};
 use super::round::Round;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
-use crate::core::input::reuse::RoundBuffers;
-use crate::model::{BlockedBy, Config, Decision, History, MemoryEntries, PlannedStep};
+use crate::model::{BlockedBy, Config, Decision, History, InputsHash, MemoryEntries, PlannedStep};
 use crate::promoter::Promoter;
 
 /// A recorded round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredRecord", into = "StoredRecord")]
 pub struct Record {
     /// The round's inputs.
     pub inputs: Inputs,
     /// The step that it chose, if any.
     pub step: Option<PlannedStep>,
+}
+
+/// The evidence is stored beside the other inputs, or [among them](crate::core::input::stored).
+#[derive(Serialize, Deserialize)]
+struct StoredRecord {
+    inputs: Inputs,
+    evidence: Option<Evidence>,
+    step: Option<PlannedStep>,
+}
+
+impl From<Record> for StoredRecord {
+    fn from(Record { mut inputs, step }: Record) -> Self {
+        Self { evidence: Some(std::mem::take(&mut inputs.evidence)), inputs, step }
+    }
+}
+
+impl From<StoredRecord> for Record {
+    fn from(StoredRecord { mut inputs, evidence, step }: StoredRecord) -> Self {
+        match evidence {
+            Some(evidence) => inputs.evidence = evidence,
+            None => inputs.extract_evidence(),
+        }
+        Self { inputs, step }
+    }
+}
+
+impl Borrow<Record> for RecordedRound {
+    fn borrow(&self) -> &Record {
+        &self.record
+    }
 }
 
 /// A recorded round, with the settings of its promoter.
@@ -29,8 +60,14 @@ pub struct RecordedRound {
     pub record: Arc<Record>,
     /// The promoter's settings, if it reports them ([`Promoter::settings`]).
     pub settings: Option<Arc<str>>,
-    /// The members' reports and the leader's measurements.
-    pub evidence: Arc<Evidence>,
+}
+
+impl RecordedRound {
+    /// Returns the hash with which events refer to this round.
+    #[must_use]
+    pub fn inputs_hash(&self) -> InputsHash {
+        self.record.inputs.hash_of_all()
+    }
 }
 
 /// The result of replaying one round.
@@ -69,29 +106,26 @@ pub struct Replay {
 
 impl Replay {
     /// Replays the next record, with its configuration mapped by `map_config`.
-    pub(crate) fn next_round(
+    #[must_use]
+    pub fn decide(
         &mut self,
         record: &Record,
-        mut evidence: Evidence,
         map_config: impl FnOnce(&Config) -> Config,
         promoter: &dyn Promoter,
     ) -> ReplayedRound {
-        let run = |inputs: &Inputs, evidence: &Evidence| {
-            Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default())
-        };
-        let mut recorded = run(&record.inputs, &evidence);
+        let mut recorded = Round::decide(&record.inputs, promoter);
         let mut inputs = record.inputs.clone();
-        if let Some(mut previous) = self.history.take().filter(|it| it.continues_in(inputs.history())) {
+        if let Some(mut previous) = self.history.take().filter(|it| it.continues_in(&inputs.history)) {
             if let Some(promoter_memory) = previous.promoter_memory.take() {
-                evidence.promoter_memory = promoter_memory;
+                inputs.evidence.promoter_memory = promoter_memory;
             }
-            *inputs.history_mut() = previous.merge_with(inputs.history());
+            inputs.history = previous.merge_with(&inputs.history);
         }
         inputs.config = inputs.config.as_ref().map(map_config);
-        let mut round = run(&inputs, &evidence);
+        let mut round = Round::decide(&inputs, promoter);
         let promoter_memory = round.state.promoter_memory();
         let has_own_memory =
-            inputs.overrides_load_error().is_none() && promoter_memory != recorded.state.promoter_memory();
+            inputs.overrides_load_error.is_none() && promoter_memory != recorded.state.promoter_memory();
         self.history = Some(PreviousRound {
             recorded: recorded.take_history(),
             replayed: round.take_history(),
@@ -106,6 +140,23 @@ impl Replay {
         let blocked_by = server.and_then(|server| server.blocked_by.clone());
         ReplayedRound { at: inputs.now, mode: inputs.mode, then, replayed, decisions, blocked_by }
     }
+}
+
+/// Replays the records in order. `map_config` maps each recorded configuration to the one to use: `Config::clone` for
+/// the same, `|_| config.clone()` for another. Use [`Replay`] for rounds that were decided by different promoters.
+///
+/// Each round sees the cluster as recorded, even after the replay chose a different step, because the effect of
+/// that step is unknown. The original steps therefore count, including against the rate limits. The replay computes
+/// its own health history, so records must be consecutive. The history restarts where autopilot restarted or
+/// imported the previous leader's state.
+#[must_use]
+pub fn replay<R: Borrow<Record>>(
+    records: impl IntoIterator<Item = R>,
+    map_config: impl Fn(&Config) -> Config,
+    promoter: &dyn Promoter,
+) -> Vec<ReplayedRound> {
+    let mut replay = Replay::default();
+    records.into_iter().map(|record| replay.decide(record.borrow(), &map_config, promoter)).collect()
 }
 
 /// The history after a round.

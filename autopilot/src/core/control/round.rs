@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::core::autoscaling::last_resort::LastResort;
 use crate::core::explain::blocked_by;
 use crate::core::explain::events::{self, RoundEvent};
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::RoundBuffers;
@@ -25,6 +24,7 @@ use crate::promoter::Promoter;
 /// The result of a round. A round is one iteration of the control loop: it computes the cluster state, and plans at
 /// most one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Round {
     /// The cluster state.
     pub state: State,
@@ -33,69 +33,69 @@ pub struct Round {
     /// The events since the previous round.
     pub events: Vec<RoundEvent>,
     /// The history to pass to the next round.
-    pub memory: History,
+    #[serde(rename = "memory")]
+    pub history: History,
     /// The earliest time at which a timer may change the result.
     pub next_wake: Option<Time>,
 }
 
 impl Round {
-    /// Runs one round. The same inputs and evidence always give the same round. It reuses the allocations in
-    /// `buffers`.
+    /// Runs one round. The same inputs always give the same round.
     ///
-    /// A promoter panic is reported in the plan, and its proposals are treated as empty. An unresponsive promoter
-    /// ([`Inputs::silent_promoter`]) is not called.
+    /// A promoter panic is reported in the plan, and its proposals are treated as empty. An
+    /// [unresponsive](Inputs::unresponsive_promoter) promoter is not called.
     #[must_use]
-    pub fn decide(
-        inputs: &Inputs,
-        evidence: &Evidence,
-        promoter: &dyn Promoter,
-        buffers: &mut RoundBuffers,
-    ) -> Self {
+    pub fn decide(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        Self::decide_in(&mut RoundBuffers::default(), inputs, promoter)
+    }
+
+    /// Like [`Round::decide`], but reuses the allocations in `buffers`.
+    #[must_use]
+    pub fn decide_in(buffers: &mut RoundBuffers, inputs: &Inputs, promoter: &dyn Promoter) -> Self {
         let mut promoter = GuardedPromoter::new(inputs, promoter);
-        let config = Settings::of(inputs, evidence);
-        let (mut state, mut history) = update(inputs, evidence, &config, &mut promoter, buffers);
-        let plan = reconcile(inputs, evidence, &config, &state, &history, &mut promoter);
+        let config = Settings::of(inputs);
+        let (mut state, mut history) = update(inputs, &config, &mut promoter, buffers);
+        let plan = reconcile(inputs, &config, &state, &history, &mut promoter);
         let promotion_at =
             blocked_by::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut promoter);
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
         let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
         let events = events::events(inputs, &state, &plan, &mut history);
-        Self { state, plan, events, memory: history, next_wake }
+        Self { state, plan, events, history, next_wake }
     }
 
     /// Returns the state as the promoter sees it, before any decision.
-    pub(crate) fn promoter_view(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> State {
-        let config = Settings::of(inputs, evidence);
+    pub(crate) fn promoter_view(inputs: &Inputs, promoter: &dyn Promoter) -> State {
+        let config = Settings::of(inputs);
         let mut promoter = GuardedPromoter::new(inputs, promoter);
-        update(inputs, evidence, &config, &mut promoter, &mut RoundBuffers::default()).0
+        update(inputs, &config, &mut promoter, &mut RoundBuffers::default()).0
     }
 
-    /// Returns the history to pass to the next round.
-    #[must_use]
-    pub const fn history(&self) -> &History {
-        &self.memory
+    /// Moves the history and the promoter's memory into the inputs of the next round. A [`Run`](crate::core::Run) does that itself.
+    pub fn pass_on(&mut self, next: &mut Inputs) {
+        next.history = self.take_history();
+        next.evidence.promoter_memory.clone_from(&self.state.promoter_memory);
     }
 
     pub(crate) fn take_history(&mut self) -> History {
-        std::mem::take(&mut self.memory)
+        std::mem::take(&mut self.history)
     }
 }
 
 /// Evaluates each server's health. Returns the state on which the round decides, and the history for the next round.
 fn update(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Settings,
     promoter: &mut GuardedPromoter<'_>,
     buffers: &mut RoundBuffers,
 ) -> (State, History) {
-    let (mut state, servers) = state::build_state(inputs, evidence, config, promoter, buffers);
+    let (mut state, servers) = state::build_state(inputs, config, promoter, buffers);
     let mut history = state::next_history(inputs, &state, servers);
     // Until the previous leader's state is loaded, the promoter's memory is unknown.
-    if inputs.overrides_load_error().is_none() {
+    if inputs.overrides_load_error.is_none() {
         let input = inputs.promoter_input(config, &state);
-        if let Some(memory) = promoter.remember(&input).filter(|it| *it != evidence.promoter_memory) {
-            state.set_promoter_memory(&memory);
+        if let Some(memory) = promoter.remember(&input).filter(|it| *it != inputs.evidence.promoter_memory) {
+            state.promoter_memory = memory;
             // Eligibility may depend on the memory.
             state::mark_blocked(inputs, config, &mut state, promoter);
         }
@@ -108,13 +108,12 @@ fn update(
 /// Collects the candidate steps, most urgent first, and chooses at most one.
 fn reconcile(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Settings,
     state: &State,
     history: &History,
     promoter: &mut GuardedPromoter<'_>,
 ) -> Plan {
-    let safety = &Safety::new(inputs, evidence, config, state);
+    let safety = &Safety::new(inputs, config, state);
     let input = &inputs.promoter_input(config, state);
     let suspension = suspension::reason(history.suspended, inputs.now);
     let proposal = proposed_changes::candidates(inputs, input, safety, promoter);
@@ -135,5 +134,5 @@ fn reconcile(
 
     let others = [last_resort, drains, proposed, demotions, optional, removals];
     let candidates = plan::in_order(transfer, replacement.as_ref(), others);
-    plan::plan(inputs, evidence, config, state, candidates, suspension.as_ref(), promoter)
+    plan::plan(inputs, config, state, candidates, suspension.as_ref(), promoter)
 }

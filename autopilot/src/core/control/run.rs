@@ -58,7 +58,7 @@ pub enum Trigger {
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The history from the last round. Empty while a round is in progress.
-    pub memory: History,
+    pub history: History,
     term: Term,
     /// Whether the engine and the configuration of the last round let a failed voter's vote move before its removal.
     moves_votes: bool,
@@ -88,16 +88,9 @@ pub struct Gathered {
     /// What other servers report about unreachable ones, if requested.
     pub witnesses: BTreeMap<ServerId, Witnesses>,
     /// The operator overrides.
-    pub hand: Overrides,
+    pub overrides: Overrides,
     /// Whether autopilot may change members on its own.
     pub reconciliation_enabled: bool,
-}
-impl Gathered {
-    /// Returns the operator overrides.
-    #[must_use]
-    pub const fn overrides(&self) -> &Overrides {
-        &self.hand
-    }
 }
 
 impl Run {
@@ -108,7 +101,7 @@ impl Run {
     #[must_use]
     pub fn new(term: Term, now: Time, update: Duration, reconcile: Duration) -> Self {
         Self {
-            memory: History::default(),
+            history: History::default(),
             term,
             moves_votes: false,
             may_write: false,
@@ -137,14 +130,6 @@ impl Run {
         self.update_interval().saturating_mul(AGE_MAX_INTERVALS)
     }
 
-    pub(crate) const fn history(&self) -> &History {
-        &self.memory
-    }
-
-    pub(crate) const fn history_mut(&mut self) -> &mut History {
-        &mut self.memory
-    }
-
     pub(crate) const fn may_write(&self) -> bool {
         self.may_write
     }
@@ -167,7 +152,7 @@ impl Run {
     /// Records a finished probe. The time for which it waited for a server counts towards that server's stall timeout.
     pub fn probed(&mut self, probe: &Probe) {
         self.measurements.probed(probe);
-        for (id, history) in self.history_mut().servers.iter_mut().filter(|(_, history)| history.healthy) {
+        for (id, history) in self.history.servers.iter_mut().filter(|(_, history)| history.healthy) {
             history.progress_at = history.progress_at.or(probe.lacking_since(id));
         }
     }
@@ -199,27 +184,27 @@ impl Run {
 
     /// Keeps the round's history and the promoter's memory for the next round. It moves the history out of `round`.
     pub fn decided(&mut self, round: &mut Round) {
-        self.memory = round.take_history();
-        self.carried.promoter_memory = round.state.promoter_memory().entries;
+        self.history = round.take_history();
+        self.carried.promoter_memory = round.state.promoter_memory.clone();
         if round.state.configuration_committed {
             self.carried.settled_voters =
                 Some(voter_count::settled(&round.state, self.carried.settled_voters));
         }
     }
 
-    /// Builds the inputs and the evidence of a round. This moves [`Run::memory`] into the inputs; the caller must store
+    /// Builds the inputs of a round. This moves [`Run::history`] into the inputs; the caller must store
     /// the round's history back.
     ///
     /// `requested_at` is when the round's first request was sent, not when the last response arrived, so that timers
     /// never count unobserved time.
-    pub fn observe(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> (Inputs, Evidence) {
+    pub fn observe(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
         self.reset_timers_after_gap(requested_at);
         let Gathered {
             view,
             capabilities,
             fetched,
             witnesses: mut testimony,
-            hand: overrides,
+            overrides,
             reconciliation_enabled,
         } = gathered;
         self.moves_votes = capabilities.demotion && self.config().is_some_and(|config| config.removal.swap);
@@ -239,7 +224,7 @@ impl Run {
             testimony.entry(id.clone()).or_insert_with(|| witnesses(others, id));
         }
         self.cool_downs.observe(&view);
-        let inputs = Inputs {
+        Inputs {
             now: requested_at,
             term: self.term,
             config: self.config().cloned(),
@@ -252,14 +237,14 @@ impl Run {
             next_reconcile: Some(self.schedule.next_reconcile.max(requested_at)),
             reconciliation_enabled,
             cool_downs: self.cool_downs.all().to_vec(),
-            hand: overrides,
+            overrides,
             // The driver sets these two if the overrides are not loaded or the promoter does not respond.
-            orders_unread: None,
-            silent_promoter: None,
+            overrides_load_error: None,
+            unresponsive_promoter: None,
             witnesses: testimony,
-            memory: std::mem::take(self.history_mut()),
-        };
-        (inputs, evidence)
+            history: std::mem::take(&mut self.history),
+            evidence,
+        }
     }
 
     fn carry(&mut self, carried: Carried) {
@@ -278,25 +263,21 @@ impl Run {
     /// Records time spent on a change or on storing the ledger, so that it is not mistaken for a process pause. The
     /// caller reports at most the timeout of that work; any excess counts as a pause.
     pub fn was_busy(&mut self, busy: Duration) {
-        let history = self.history_mut();
+        let history = &mut self.history;
         history.last_state_at = history.last_state_at.map(|at| at + busy);
     }
 
     /// Restarts all health timers after a pause (a suspended machine or stopped process) longer than the maximum
     /// measurement age, because no server is then known to have been continuously healthy or dead.
     fn reset_timers_after_gap(&mut self, now: Time) {
-        if self.history().last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
-            self.history_mut().first_state_at = None;
+        if self.history.last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
+            self.history.first_state_at = None;
             // This also drops the healthy time credited from an earlier leader.
-            self.history_mut().servers.values_mut().for_each(|s| {
+            self.history.servers.values_mut().for_each(|s| {
                 s.since = now;
                 s.credit = Duration::ZERO;
             });
-            self.history_mut()
-                .servers
-                .values_mut()
-                .filter(|history| history.healthy)
-                .for_each(progress::reset);
+            self.history.servers.values_mut().filter(|history| history.healthy).for_each(progress::reset);
         }
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn recovered_as(configuration: &Configuration) -> Option<u64> {
 
 impl Roster {
     pub(crate) fn note_unique_writes(&mut self, round: &Tracked<'_>) {
-        for id in round.evidence.reports.values().flat_map(|it| it.unique_writes.iter().flatten()) {
+        for id in round.inputs.evidence.reports.values().flat_map(|it| it.unique_writes.iter().flatten()) {
             self.0.entry(id.clone()).and_modify(|it| it.unique_writes = Some(UniqueWrites::Reported));
         }
         for (id, entry) in self.0.iter_mut().filter(|(_, it)| it.unique_writes.is_some()) {
@@ -28,7 +28,7 @@ impl Roster {
                 .state
                 .server(id)
                 .is_some_and(|it| it.is_stable(round.inputs.now) && it.health.doubts.is_empty());
-            let denies = match round.evidence.report(id).and_then(|it| it.unique_writes.as_ref()) {
+            let denies = match round.inputs.evidence.report(id).and_then(|it| it.unique_writes.as_ref()) {
                 Some(servers) => !servers.contains(id),
                 // It can only follow a recovered cluster once it has given up its log.
                 None => entry.unique_writes == Some(UniqueWrites::Dropped),

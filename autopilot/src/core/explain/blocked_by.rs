@@ -57,7 +57,7 @@ fn blocked_by(
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
     let reason = match decision.map(|decision| (&decision.verdict, &decision.reason)) {
-        None => (inputs.overrides().blocked_by(&server.id, inputs.now))
+        None => (inputs.overrides.blocked_by(&server.id, inputs.now))
             .or_else(|| promoter.fault())
             .unwrap_or_else(|| Reason::NotWanted { promoter: promoter.name().clone() }),
         Some((Verdict::Chosen, _)) => Reason::NextRound,

@@ -22,24 +22,24 @@ pub struct RoundEvent {
 
 /// Compares this round with the previous one, and records in `history` which events were reported.
 pub(crate) fn events(inputs: &Inputs, state: &State, plan: &Plan, history: &mut History) -> Vec<RoundEvent> {
-    let mut previous = Cursor::new(&inputs.history().servers);
+    let mut previous = Cursor::new(&inputs.history.servers);
     let health_changed = |server: &&ServerState| {
         previous.find(&server.id).is_some_and(|previous| previous.healthy != server.health.healthy)
     };
     let mut events: Vec<RoundEvent> =
         state.servers.values().filter(health_changed).map(health_change).collect();
     let suspended = |history: &History| suspension::reason(history.suspended, inputs.now);
-    if let (None, Some(reason)) = (suspended(inputs.history()), suspended(history)) {
+    if let (None, Some(reason)) = (suspended(&inputs.history), suspended(history)) {
         let server = state.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
         events.push(RoundEvent { what: EventKind::Suspended, server, reason });
     }
     let is_done = |id: &&ServerId| drain::is_drained(state, id) && !state.is_empty();
-    let drained: Vec<ServerId> = inputs.overrides().drained.keys().filter(is_done).cloned().collect();
-    history.drained = match *inputs.history().drained == drained {
-        true => inputs.history().drained.clone(),
+    let drained: Vec<ServerId> = inputs.overrides.drained.keys().filter(is_done).cloned().collect();
+    history.drained = match *inputs.history.drained == drained {
+        true => inputs.history.drained.clone(),
         false => drained.into(),
     };
-    for server in history.drained.iter().filter(|id| !inputs.history().drained.contains(id)) {
+    for server in history.drained.iter().filter(|id| !inputs.history.drained.contains(id)) {
         events.push(RoundEvent {
             what: EventKind::DrainDone,
             server: server.clone(),
@@ -65,7 +65,7 @@ fn refusals(inputs: &Inputs, plan: &Plan, history: &mut History, events: &mut Ve
         plan.decisions.iter().filter(|it| it.verdict == Verdict::Refused)
     {
         let refusal = Refusal { server: server.clone(), action: *action, code: reason.code().to_owned() };
-        if inputs.history().refused.binary_search(&refusal).is_err() {
+        if inputs.history.refused.binary_search(&refusal).is_err() {
             events.push(RoundEvent {
                 what: EventKind::Refused,
                 server: server.clone(),

@@ -17,9 +17,8 @@ const OUTLIER_GRACE: Duration = Duration::from_secs(25);
 /// The smallest difference in the time of a write that is worth a step.
 pub(crate) const NOTICEABLE: Duration = Duration::from_millis(50);
 
-/// What the leader knows beyond [`Inputs`](crate::core::Inputs): the members' reports, their latencies, the links
-/// between them and the promoter's memory. [`Run::observe`](crate::core::Run::observe) returns both, and a round is a
-/// function of both.
+/// The part of a round's inputs that the leader gathers over time: the members' reports, their latencies, the links between them,
+/// and the promoter's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Evidence {
@@ -67,6 +66,10 @@ pub struct Evidence {
 pub(crate) type Reports = BTreeMap<ServerId, MemberReport>;
 
 impl Evidence {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     /// Returns the member's report, if it gave one.
     #[must_use]
     pub fn report(&self, id: &ServerId) -> Option<&MemberReport> {

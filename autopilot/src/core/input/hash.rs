@@ -63,7 +63,14 @@ impl Inputs {
     /// Returns the hash by which an [`Event`](crate::Event) refers to the recorded inputs that produced it.
     #[must_use]
     pub fn hash_of_all(&self) -> InputsHash {
-        InputsHash(stable_hash(self))
+        // Events are stored, so a round must keep its hash in every release.
+        let mut it = self.clone();
+        it.embed_evidence();
+        InputsHash(stable_hash(&(
+            (it.now, it.term, it.config, it.capabilities, it.view, it.known, it.fetched, it.stats_age_max),
+            (it.mode, it.next_reconcile, it.reconciliation_enabled, it.cool_downs, it.overrides),
+            (it.overrides_load_error, it.witnesses, it.unresponsive_promoter, it.history),
+        )))
     }
 }
 

@@ -1,20 +1,21 @@
 //! The inputs of a round. They are complete, so a recorded round can be replayed.
 
 use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use raft_types::{ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::compat::codes;
+use super::evidence::Evidence;
 use crate::model::{
     Capabilities, ClusterView, Config, History, KnownServer, NodeStatus, Overrides, ServerStats, State, Step,
     Witnesses, duration_text,
 };
 use crate::promoter::PromoterInput;
 
-/// The inputs of a round, apart from the [`Evidence`](crate::core::Evidence).
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+/// The inputs of a round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inputs {
     /// The current time.
     pub now: Time,
@@ -43,55 +44,34 @@ pub struct Inputs {
     #[serde(default)]
     pub cool_downs: Vec<CoolDown>,
     /// The operator overrides.
-    #[serde(default)]
-    pub hand: Overrides,
+    #[serde(default, rename = "hand")]
+    pub overrides: Overrides,
     /// Why the previous leader's overrides have not been read yet, if so. No changes are made until they are.
-    #[serde(default)]
-    pub orders_unread: Option<String>,
+    #[serde(default, rename = "orders_unread")]
+    pub overrides_load_error: Option<String>,
     /// What other servers report about those that the leader cannot reach, if requested. The leader's own entry
     /// counts the followers that can and cannot connect to it.
     #[serde(default)]
     pub witnesses: BTreeMap<ServerId, Witnesses>,
     /// Set if the promoter is unresponsive. It is then not called. Health is still evaluated, but no server is
     /// promoted, and none is removed, because the promoter might have vetoed that.
-    #[serde(default)]
-    pub silent_promoter: Option<UnresponsivePromoter>,
+    #[serde(default, rename = "silent_promoter")]
+    pub unresponsive_promoter: Option<UnresponsivePromoter>,
     /// The history from the previous round; the default value in the first round.
-    pub memory: History,
+    #[serde(rename = "memory")]
+    pub history: History,
+    /// What the leader has measured and has been told, and what earlier rounds have found.
+    #[serde(default, skip_serializing_if = "Evidence::is_empty")]
+    pub evidence: Evidence,
 }
 
 impl Inputs {
-    /// Returns the operator overrides.
-    #[must_use]
-    pub const fn overrides(&self) -> &Overrides {
-        &self.hand
-    }
-
-    /// Returns the history from the previous round.
-    #[must_use]
-    pub const fn history(&self) -> &History {
-        &self.memory
-    }
-
-    /// Returns why the previous leader's overrides are not loaded yet, or `None` once they are.
-    pub(crate) const fn overrides_load_error(&self) -> Option<&String> {
-        self.orders_unread.as_ref()
-    }
-
     pub(crate) const fn promoter_input<'a>(
         &'a self,
         config: &'a Config,
         state: &'a State,
     ) -> PromoterInput<'a> {
-        PromoterInput { now: self.now, config, state, hand: self.overrides() }
-    }
-
-    pub(crate) const fn overrides_mut(&mut self) -> &mut Overrides {
-        &mut self.hand
-    }
-
-    pub(crate) const fn history_mut(&mut self) -> &mut History {
-        &mut self.memory
+        PromoterInput { now: self.now, config, state, overrides: &self.overrides }
     }
 }
 
@@ -159,19 +139,47 @@ pub struct CoolDown {
     pub step: Step,
     /// When it may be retried.
     pub until: Time,
-    pub error: String,
+    #[serde(rename = "error")]
+    pub cause: CoolDownCause,
+}
+
+/// Why a step is not repeated yet. It is recorded as a text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CoolDownCause {
+    /// The server still replicates, so its removal was refused.
+    #[serde(rename = "still-answers")]
+    FoundAlive,
+    /// The engine has returned this error.
+    #[serde(untagged)]
+    Failed(String),
+}
+
+impl CoolDownCause {
+    pub(crate) fn as_str(&self) -> &str {
+        match self {
+            Self::FoundAlive => "still-answers",
+            Self::Failed(error) => error,
+        }
+    }
+}
+
+/// Like its text, because events refer to rounds by their hash.
+impl Hash for CoolDownCause {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.as_str().hash(state);
+    }
 }
 
 impl CoolDown {
     /// The cool-down of a removal that was refused because the server still replicates. It lasts for as long as the
     /// server responds.
     pub(crate) fn found_alive(step: Step) -> Self {
-        Self { step, until: Time::NEVER, error: codes::FOUND_ALIVE.to_owned() }
+        Self { step, until: Time::NEVER, cause: CoolDownCause::FoundAlive }
     }
 
     /// Returns the server whose removal was refused because it still replicates, if that caused the cool-down.
     pub(crate) fn server_found_alive(&self) -> Option<&ServerId> {
-        self.step.demoted_or_removed().filter(|_| self.error == codes::FOUND_ALIVE)
+        self.step.demoted_or_removed().filter(|_| self.cause == CoolDownCause::FoundAlive)
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct GuardedPromoter<'a> {
 impl<'a> GuardedPromoter<'a> {
     /// Returns the promoter, or a stand-in if the inputs say that it is unresponsive.
     pub(crate) fn new(inputs: &Inputs, promoter: &'a dyn Promoter) -> Self {
-        if let Some(UnresponsivePromoter { name, fault }) = &inputs.silent_promoter {
+        if let Some(UnresponsivePromoter { name, fault }) = &inputs.unresponsive_promoter {
             return Self { promoter: None, name: Arc::from(name.as_str()), fault: Some(fault.clone()) };
         }
         let mut guarded = Self { promoter: Some(promoter), name: Arc::from("unnamed"), fault: None };

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use raft_types::{Server, ServerId, Time};
 
 use crate::model::{
-    History, Metadata, NodeStatus, NodeType, RaftState, ServerHealth, ServerHistory, ServerState,
-    ServerStats, State,
+    History, LatencyStats, Metadata, NodeStatus, NodeType, RaftState, ServerHealth, ServerHistory,
+    ServerState, ServerStats, State,
 };
 
 /// Allocations from earlier rounds, for reuse. Their contents are ignored. A round consumes them, so refill this
@@ -22,7 +22,7 @@ pub struct RoundBuffers {
     /// The state of any earlier round.
     pub state: State,
     /// The history of any earlier round.
-    pub memory: History,
+    pub history: History,
 }
 
 /// Returns the members sorted by id. If an id occurs twice, as it may in a decoded configuration, the last entry
@@ -68,6 +68,8 @@ pub(crate) fn initial_state(member: &Server) -> ServerState {
         flapping_until: None,
         flaps: 0,
         blocked_by: None,
+        listed_until: None,
+        measured: LatencyStats::default(),
         details: BTreeMap::new(),
     }
 }

@@ -3,9 +3,7 @@
 use std::ops::Deref;
 use std::time::Duration;
 
-use super::evidence::Evidence;
 use super::inputs::Inputs;
-use crate::compat::modes as implied;
 use crate::model::{ChosenModes, Config, HealthRules, Latency, VoterFloor};
 
 #[derive(Clone, Debug)]
@@ -29,17 +27,17 @@ impl Settings {
         let config = config.cloned().unwrap_or_default();
         let required_floor = config.removal.only_when_replaced.then_some(VoterFloor::StableSize);
         Self {
-            health_rules: chosen.health_rules.unwrap_or_else(|| implied::health_rules(&config)),
+            health_rules: chosen.health_rules.unwrap_or_else(|| config.implied_health_rules()),
             voter_floor: required_floor
                 .or(chosen.voter_floor)
-                .unwrap_or(implied::voter_floor(&config, chosen.fallback_voter_floor)),
-            transfer_limit: chosen.transfer_limit.unwrap_or(implied::transfer_limit(&config)),
+                .unwrap_or(config.implied_voter_floor(chosen.fallback_voter_floor)),
+            transfer_limit: chosen.transfer_limit.unwrap_or(config.changes.max > 0),
             config,
         }
     }
 
-    pub(crate) fn of(inputs: &Inputs, evidence: &Evidence) -> Self {
-        Self::new(inputs.config.as_ref(), evidence.modes)
+    pub(crate) fn of(inputs: &Inputs) -> Self {
+        Self::new(inputs.config.as_ref(), inputs.evidence.modes)
     }
 
     pub(crate) fn uses_hashicorp_health_rules(&self) -> bool {

@@ -6,7 +6,6 @@
 use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 
 use crate::core::input::contact;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
 use crate::core::safety::checks::Safety;
@@ -93,13 +92,12 @@ pub fn plan_add(
 /// The member that must stay, and the reason.
 pub fn check_evictions(
     inputs: &Inputs,
-    evidence: &Evidence,
     state: &State,
     evicted: &[ServerId],
     is_automatic: bool,
 ) -> Result<(), (ServerId, Reason)> {
-    let config = Settings::of(inputs, evidence);
-    let mut safety = Safety::new(inputs, evidence, &config, state);
+    let config = Settings::of(inputs);
+    let mut safety = Safety::new(inputs, &config, state);
     for id in evicted {
         let Some(server) = state.server(id) else { continue };
         if is_automatic && contact::responds(inputs, &config, server) {

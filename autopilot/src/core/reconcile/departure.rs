@@ -47,7 +47,7 @@ pub(crate) fn next_step(
 ) -> Option<PlannedStep> {
     let departing = state.server(server).filter(|it| it.is_voter())?;
     // Until the overrides are loaded, any standby may be cordoned.
-    if inputs.overrides_load_error().is_some() {
+    if inputs.overrides_load_error.is_some() {
         return None;
     }
     let (mut stopped, mut suspect) = (Vec::new(), None);
@@ -91,7 +91,7 @@ pub(crate) fn next_step(
 /// Returns whether the server could be promoted now, if the promoter wants that. It need not be stable.
 pub(super) fn is_ready(inputs: &Inputs, safety: &Safety<'_>, server: &ServerState) -> bool {
     !server.is_voter()
-        && !inputs.overrides().is_blocked(&server.id, inputs.now)
+        && !inputs.overrides.is_blocked(&server.id, inputs.now)
         && !listing::is_listed(server)
         && safety.check_early_promotion(server).is_ok()
 }
@@ -168,7 +168,7 @@ const fn is_quorum(working: usize, voters: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::input::evidence::Evidence;
+
     use crate::core::input::settings::Settings;
     use crate::promoter::StablePromoter;
     use crate::testing::Situation;
@@ -177,9 +177,9 @@ mod tests {
     #[test]
     fn no_demotion_leaves_fewer_than_three_voters_after_the_departure() {
         let situation = Situation::new("n1").voter("n2").voter("n3").voter("n4").failed("n4");
-        let (state, evidence) = (situation.state(&StablePromoter), Evidence::default());
-        let config = Settings::of(&situation.inputs, &evidence);
-        let safety = &Safety::new(&situation.inputs, &evidence, &config, &state);
+        let state = situation.state(&StablePromoter);
+        let config = Settings::of(&situation.inputs);
+        let safety = &Safety::new(&situation.inputs, &config, &state);
         for (departure, voters, demotes) in [(Departure::Stop, 4, true), (Departure::Removal, 3, false)] {
             let (departing, stopped) = (&state.servers[&"n3".into()], vec![&state.servers[&"n4".into()]]);
             let room = Room {

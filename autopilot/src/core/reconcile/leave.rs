@@ -29,7 +29,7 @@ const fn is_available(server: &ServerState) -> bool {
 
 /// Returns whether a live server is about to become a member.
 fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
-    let tombstones = &inputs.history().tombstones;
+    let tombstones = &inputs.history.tombstones;
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
             && state.server(&known.id).is_none()
@@ -39,7 +39,7 @@ fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
 
 /// Returns whether the server may soon stop blocking another one's leave, by counting towards the quorum or by leaving.
 fn may_unblock_soon(inputs: &Inputs, server: &ServerState) -> bool {
-    let is_leaving = inputs.overrides().is_held(&server.id, inputs.now);
+    let is_leaving = inputs.overrides.is_held(&server.id, inputs.now);
     let is_failing = !server.health.healthy || server.health.is_suspect();
     let may_count = if server.is_voter() { is_failing } else { may_vote(inputs, server) };
     is_available(server) && (is_leaving || may_count)
@@ -58,5 +58,5 @@ pub(crate) fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
                 | Reason::IsStaging
         )
     );
-    !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
+    !server.is_voter() && !is_barred && !inputs.overrides.is_blocked(&server.id, inputs.now)
 }

@@ -34,3 +34,6 @@ pub(crate) mod standbys;
 pub(crate) mod successor;
 mod wanted;
 pub(crate) mod what_if;
+
+#[cfg(test)]
+mod leave_tests;

@@ -5,7 +5,6 @@
 
 use raft_types::ServerId;
 
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{CoolDown, Inputs, Mode};
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checklist::{Check, Origin};
@@ -88,23 +87,21 @@ pub(crate) fn in_order(
 /// `suspension` is set while the leader may itself be faulty, and defers removals and demotions.
 pub(crate) fn plan(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Config,
     state: &State,
     candidates: Vec<Candidate>,
     suspension: Option<&Reason>,
     promoter: &GuardedPromoter<'_>,
 ) -> Plan {
-    let blockers = Blockers { inputs, evidence, config, state, suspension };
+    let blockers = Blockers { inputs, config, state, suspension };
     let mut assessed = Vec::with_capacity(candidates.len());
     for Candidate { server, action, result } in candidates {
         assessed.push(Assessed { server, action, status: blockers.assess(action, result) });
     }
-    let chosen = choose(inputs, evidence, state, &assessed);
+    let chosen = choose(inputs, state, &assessed);
     // The gate asserts this again with a probe, but a dry run or a replay never gets there.
     if let Some((_, planned)) = &chosen {
-        let gate =
-            Gate { now: inputs.now, state, overrides: inputs.overrides(), round: Some((inputs, evidence)) };
+        let gate = Gate { now: inputs.now, state, overrides: &inputs.overrides, round: Some(inputs) };
         gate.assert_kept(
             blockers.origin(planned),
             &Change::Step(planned.step.clone()),
@@ -122,12 +119,7 @@ pub(crate) fn plan(
 }
 
 /// Returns the step to take, and its position.
-fn choose(
-    inputs: &Inputs,
-    evidence: &Evidence,
-    state: &State,
-    assessed: &[Assessed],
-) -> Option<(usize, PlannedStep)> {
+fn choose(inputs: &Inputs, state: &State, assessed: &[Assessed]) -> Option<(usize, PlannedStep)> {
     let is_degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
     let mut retry = None;
     for (at, candidate) in assessed.iter().enumerate() {
@@ -135,7 +127,7 @@ fn choose(
             Status::Ready(planned) => return Some((at, planned.clone())),
             // A cool-down only serves to give other steps a turn. If there is none, it must not delay a replacement.
             Status::CoolingDown(planned, _)
-                if is_degraded && limits::is_replacement(state, evidence, &planned.step) =>
+                if is_degraded && limits::is_replacement(state, &inputs.evidence, &planned.step) =>
             {
                 retry = Some((at, planned.clone()));
             }
@@ -198,7 +190,6 @@ enum Status {
 /// What holds back steps that their own rules allow.
 struct Blockers<'a> {
     inputs: &'a Inputs,
-    evidence: &'a Evidence,
     config: &'a Config,
     state: &'a State,
     suspension: Option<&'a Reason>,
@@ -207,7 +198,7 @@ struct Blockers<'a> {
 impl Blockers<'_> {
     fn origin(&self, planned: &PlannedStep) -> Origin {
         match Origin::of_step(planned, self.inputs.mode) {
-            Origin::Automatic if limits::is_replacement(self.state, self.evidence, &planned.step) => {
+            Origin::Automatic if limits::is_replacement(self.state, &self.inputs.evidence, &planned.step) => {
                 Origin::Replacement
             }
             origin => origin,
@@ -233,9 +224,9 @@ impl Blockers<'_> {
             return Status::Blocked(reason);
         }
         match cool_downs.iter().find(|it| it.step == planned.step && it.until > *now) {
-            Some(CoolDown { until, error, .. }) => Status::CoolingDown(
+            Some(CoolDown { until, cause, .. }) => Status::CoolingDown(
                 planned,
-                Reason::CoolDown { left: until.since(*now), error: error.clone() },
+                Reason::CoolDown { left: until.since(*now), error: cause.as_str().to_owned() },
             ),
             // This comes last, so that it means that nothing else is in the way.
             None if origin != Origin::Cleanup && self.inputs.mode != Mode::Reconcile => {
@@ -247,12 +238,12 @@ impl Blockers<'_> {
 
     /// Returns the first blocker: the state of the leader, then what operators have set, then timing.
     fn check(&self, origin: Origin, step: &Step) -> Result<(), Reason> {
-        let (inputs, view, overrides) = (self.inputs, &self.inputs.view, self.inputs.overrides());
+        let (inputs, view, overrides) = (self.inputs, &self.inputs.view, &self.inputs.overrides);
         if !view.is_leader || view.term != inputs.term {
             return Err(Reason::NotLeader);
         }
         if origin.requires(Check::Ledger)
-            && let Some(error) = inputs.overrides_load_error()
+            && let Some(error) = inputs.overrides_load_error.as_ref()
         {
             return Err(Reason::OrdersUnread { error: error.clone() });
         }

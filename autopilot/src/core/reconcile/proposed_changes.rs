@@ -121,8 +121,7 @@ impl ProposalRules<'_> {
     ) -> Reason {
         let PromoterInput { config, state, .. } = *self.input;
         if action == Action::Promote
-            && let Some(returned) =
-                returning::reason(self.inputs, self.safety.evidence, config, state, server)
+            && let Some(returned) = returning::reason(self.inputs, config, state, server)
         {
             return returned;
         }
@@ -166,7 +165,7 @@ impl ProposalRules<'_> {
             removal::check_witnesses(self.inputs, config, server)?;
             let origin = Origin::Automatic.or_replacement(server, state, self.safety.evidence);
             origin.check(Check::RateLimits, || {
-                limits::check_demotion_rate(self.inputs, self.safety.evidence, config, state, server)
+                limits::check_demotion_rate(self.inputs, config, state, server)
             })?;
         }
         Ok(Step::Demote { id: server.id.clone() })

@@ -178,9 +178,7 @@ impl<'a> RemovalRules<'a> {
         }
         self.check_dead(server, origin, promoter)?;
         let origin = origin.or_replacement(server, state, self.safety.evidence);
-        origin.check(Check::RateLimits, || {
-            limits::check_removal_rate(self.inputs, self.safety.evidence, config, state, server)
-        })
+        origin.check(Check::RateLimits, || limits::check_removal_rate(self.inputs, config, state, server))
     }
 
     fn check_floor(
@@ -224,12 +222,12 @@ impl<'a> RemovalRules<'a> {
             return Err(Reason::KeptByPolicy { promoter: promoter.name().clone(), text: text.clone() });
         }
         // Downtime is expected during maintenance.
-        self.inputs.overrides().check_maintenance(&server.id, self.inputs.now)
+        self.inputs.overrides.check_maintenance(&server.id, self.inputs.now)
     }
 
     /// A hold protects the server's membership, unless it has said that it will not return.
     fn check_hold(&self, server: &ServerState) -> Result<(), Reason> {
-        match self.inputs.overrides().stop_hold_remaining(&server.id, self.inputs.now) {
+        match self.inputs.overrides.stop_hold_remaining(&server.id, self.inputs.now) {
             Some(left) if !server.has_left() => Err(Reason::Leaving { left }),
             _ => Ok(()),
         }
@@ -271,7 +269,7 @@ impl<'a> RemovalRules<'a> {
         {
             return Ok(());
         }
-        let dead_since = match inputs.history().servers.get(&server.id) {
+        let dead_since = match inputs.history.servers.get(&server.id) {
             Some(previous) if !previous.healthy => previous.dead_since(),
             _ => server.health.stable_since,
         };

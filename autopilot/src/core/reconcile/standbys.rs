@@ -35,12 +35,12 @@ pub(crate) fn wanted_without(
         let voter = &state.servers[id];
         if !voter.is_undoubted_voter()
             || listing::is_listed(voter)
-            || inputs.overrides().is_held(id, inputs.now)
+            || inputs.overrides.is_held(id, inputs.now)
         {
             unreliable.insert(id);
         }
     }
-    let without_overrides = Inputs { hand: Overrides::default(), ..inputs.clone() };
+    let without_overrides = Inputs { overrides: Overrides::default(), ..inputs.clone() };
     // The promoter is asked four times, each time with these inputs and without these voters.
     let questions = [
         (inputs, BTreeSet::from([server])),
@@ -75,7 +75,7 @@ pub(crate) fn wanted_without(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::input::evidence::Evidence;
+
     use crate::promoter::{PromoterExt, StablePromoter};
     use crate::testing::Situation;
 
@@ -90,9 +90,9 @@ mod tests {
         });
         let voters = Situation::new("a").voter("b").voter("c").failed("b");
         let situation = voters.nonvoter("a2").nonvoter("b2").nonvoter("c2").recovered("c2");
-        let (inputs, state, evidence) = (&situation.inputs, situation.state(&paired), Evidence::default());
-        let config = Settings::of(inputs, &evidence);
-        let safety = Safety::new(inputs, &evidence, &config, &state);
+        let (inputs, state) = (&situation.inputs, situation.state(&paired));
+        let config = Settings::of(inputs);
+        let safety = Safety::new(inputs, &config, &state);
         let promoter = &mut GuardedPromoter::new(inputs, &paired);
         let wanted = wanted_without(&"c".into(), inputs, &config, state.clone(), &safety, promoter);
         assert_eq!(wanted, ["c2", "b2"].map(ServerId::from));

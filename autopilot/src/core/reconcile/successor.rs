@@ -4,7 +4,6 @@ use raft_types::ServerId;
 
 use super::plan::Candidate;
 use super::what_if;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::settings::Settings;
@@ -122,13 +121,12 @@ impl<'a> Succession<'a> {
 /// If there is none: the obstacle of each other voter.
 pub fn successors(
     inputs: &Inputs,
-    evidence: &Evidence,
     state: &State,
     promoter: &dyn Promoter,
 ) -> Result<Vec<ServerId>, Vec<(ServerId, Reason)>> {
-    let config = Settings::of(inputs, evidence);
+    let config = Settings::of(inputs);
     let input = inputs.promoter_input(&config, state);
-    let safety = Safety::new(inputs, evidence, &config, state);
+    let safety = Safety::new(inputs, &config, state);
     let succession = Succession::new(&input, &safety, &mut GuardedPromoter::new(inputs, promoter));
     if succession.eligible.is_empty() {
         return Err(succession.ineligible);

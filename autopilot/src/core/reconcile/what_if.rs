@@ -47,7 +47,7 @@ pub(super) fn transfers_endlessly(
         state.term = state.term.next();
         summarise(&mut state, &Evidence::default());
         if let Some(memory) = promoter.remember(&PromoterInput { state: &state, ..*input }) {
-            state.set_promoter_memory(&memory);
+            state.promoter_memory = memory;
         }
         let proposed = promoter.changes(&PromoterInput { state: &state, ..*input }).leader;
         match proposed.and_then(|it| state.server(&it.server)) {

@@ -8,7 +8,7 @@ use crate::core::reconcile::add::{AddPlan, AddRefusal, check_evictions, plan_add
 use crate::core::reconcile::departure::Departure;
 use crate::core::safety::checklist::Origin;
 use crate::model::{
-    AddServerError, AddServerOutcome, Change, Machine, NodeStatus, Phase, Reason, ServerState,
+    AddServerError, AddServerOutcome, Change, Machine, NodeStatus, Phase, Reason, ServerState, State,
 };
 
 impl Handler<'_, '_> {
@@ -21,7 +21,7 @@ impl Handler<'_, '_> {
         self.observe_members()?;
         self.check_ledger(Origin::Admit)?;
         let members = &self.leader.inputs.view.configuration;
-        if let Some(tombstone) = self.leader.run.history().tombstones.get(id)
+        if let Some(tombstone) = self.leader.run.history.tombstones.get(id)
             && members.server(id).is_none()
             && tombstone.refuses(incarnation, members.server_at(address).is_some())
         {
@@ -65,7 +65,7 @@ impl Handler<'_, '_> {
         if let Some(holder) = holder {
             self.check(Origin::Eviction)?;
             // Votes are moved to make an eviction possible only if that member is down, and its state may go.
-            if !holder.is_down() || self.leader.evidence.is_last_with_state(&holder.id, state) {
+            if !holder.is_down() || self.leader.inputs.evidence.is_last_with_state(&holder.id, state) {
                 evicted.clone().map_err(refuse)?;
             }
         }
@@ -94,7 +94,7 @@ impl Handler<'_, '_> {
         let Some(entry) = run.roster().0.get(id) else { return false };
         entry.phase != Phase::Removed
             && entry.machine.address == *address
-            && !run.history().tombstones.contains_key(id)
+            && !run.history.tombstones.contains_key(id)
     }
 
     /// Checks all the evictions that the addition needs, and returns the first.
@@ -104,7 +104,7 @@ impl Handler<'_, '_> {
         id: &ServerId,
         address: &ServerAddress,
     ) -> Result<Option<ServerId>, AddServerError> {
-        let Leader { inputs, evidence, state, .. } = *self.leader;
+        let Leader { inputs, state, .. } = *self.leader;
         let plan = plan_add(&inputs.view.configuration, inputs.view.leader.as_ref(), id, address);
         let id = id.clone();
         let removals = match plan {
@@ -118,7 +118,7 @@ impl Handler<'_, '_> {
             }
         };
         if !self.caller.is_forced {
-            check_evictions(inputs, evidence, state, &removals, origin != Origin::AddServer)
+            check_evictions(inputs, state, &removals, origin != Origin::AddServer)
                 .map_err(|(server, reason)| AddServerError::AddressTaken { id, server, reason })?;
         }
         Ok(removals.into_iter().next())
@@ -145,4 +145,23 @@ impl Handler<'_, '_> {
 
 fn refuse(error: AddServerError) -> Interrupt {
     Interrupt::Respond(Box::new(Ok(Response::Addition(Err(error)))))
+}
+
+/// What a request that names no more than an id and an address may do to another member at that address. The address may be
+/// mistyped, so only a failed member is evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressHolder {
+    Responds,
+    /// One call without a response does not tell a failure from a pause.
+    MayHavePaused,
+    HasFailed,
+}
+
+#[must_use]
+pub fn address_holder(state: &State, holder: &ServerId, responds: bool) -> AddressHolder {
+    match state.server(holder) {
+        _ if responds => AddressHolder::Responds,
+        Some(it) if it.node_status == NodeStatus::Failed => AddressHolder::HasFailed,
+        _ => AddressHolder::MayHavePaused,
+    }
 }

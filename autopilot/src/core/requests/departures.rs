@@ -13,7 +13,6 @@ use raft_types::ServerId;
 
 use super::handler::{Flow, Handler, Interrupt, Leader};
 use super::operation::{Operation, Question};
-use crate::compat::codes::refusal;
 use crate::core::input::contact::Contact;
 use crate::core::input::inputs::Mode;
 use crate::core::reconcile::departure::{self, Departure};
@@ -22,7 +21,8 @@ use crate::core::safety::checklist::Origin;
 use crate::core::safety::gate::{Permit, Purpose};
 use crate::core::safety::safe_to_stop::safe_to_stop;
 use crate::model::{
-    Change, EventKind, LeaveResponse, Overrides, Reason, RemoveServerError, ServerState, Step, StopResponse,
+    Change, EventKind, LeaveResponse, Overrides, Reason, RemoveServerError, RequestError, ServerState, Step,
+    StopResponse,
 };
 
 impl Handler<'_, '_> {
@@ -89,14 +89,14 @@ impl Handler<'_, '_> {
     fn make_removal_final(&mut self, id: &ServerId) -> Flow<bool> {
         // An earlier attempt may have timed out, and its removal may yet be lost. A tombstone may be older than that.
         self.check_committed()?;
-        let has_tombstone = self.leader.run.history().tombstones.contains_key(id);
+        let has_tombstone = self.leader.run.history.tombstones.contains_key(id);
         let run = &mut *self.leader.run;
         let could_return = run.dismiss(id, &self.caller.by);
         // The leader that removed it for silence has failed before it could store that.
         if could_return && !has_tombstone {
             let tombstone =
                 run.details(Some(id), &self.caller.by, &Reason::Requested, self.leader.now).tombstone(id);
-            run.history_mut().add_tombstone(tombstone);
+            run.history.add_tombstone(tombstone);
         }
         if could_return {
             self.report(EventKind::Removed, id, Reason::Requested);
@@ -192,14 +192,14 @@ impl Handler<'_, '_> {
         let Leader { inputs, state, run, .. } = &*self.leader;
         let is_known = state.server(id).is_some()
             || inputs.known.servers.contains_key(id)
-            || run.history().tombstones.contains_key(id)
+            || run.history.tombstones.contains_key(id)
             || run.roster().0.contains_key(id);
         if is_known || !self.caller.refuses_unknown_ids {
             return Ok(());
         }
         // An unfinished change may be removing it.
         self.check_committed()?;
-        Err(refusal(&Reason::NotMember, format!("no server has the id {id}")).into())
+        Err(RequestError::refused(&Reason::NotMember, format!("no server has the id {id}")).into())
     }
 
     fn place_hold(&mut self, id: &ServerId) {

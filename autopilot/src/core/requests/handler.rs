@@ -6,10 +6,8 @@ use raft_types::{LogIndex, ServerId, Time};
 
 use super::operation::{Advice, Operation, Question};
 use super::request::{Caller, Response};
-use crate::compat::codes;
 use crate::core::control::run::Run;
 use crate::core::explain::conditions::Conditions;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::settings::Settings;
 use crate::core::safety::checklist::{Check, Origin};
@@ -29,7 +27,6 @@ pub struct Leader<'a> {
     pub overrides: &'a mut Overrides,
     pub conditions: &'a Conditions,
     pub inputs: &'a Inputs,
-    pub evidence: &'a Evidence,
     pub state: &'a State,
     pub plan: &'a Plan,
 }
@@ -116,7 +113,7 @@ impl<'a> Handler<'a, '_> {
             && inputs.view.configuration == self.view.configuration
             && inputs.view.configuration_index == self.view.configuration_index
             && inputs.view.configuration_committed == self.view.configuration_committed
-            && inputs.overrides_load_error().is_none()
+            && inputs.overrides_load_error.is_none()
             && !state.is_empty();
         if is_current { self.check_leads(self.view) } else { self.observe() }
     }
@@ -124,7 +121,7 @@ impl<'a> Handler<'a, '_> {
     /// Runs the checks of the checklist that concern the whole cluster. The rules that choose a server run the others.
     pub(super) fn check(&self, origin: Origin) -> Flow<()> {
         self.check_ledger(origin)?;
-        Ok(self.check_pause_and_alarm(origin).map_err(|reason| codes::refusal(&reason, &reason))?)
+        Ok(self.check_pause_and_alarm(origin).map_err(|reason| RequestError::refused(&reason, &reason))?)
     }
 
     /// The caller waits for the ledger by repeating the request, so this must precede every change.
@@ -133,7 +130,7 @@ impl<'a> Handler<'a, '_> {
         if !origin.requires(Check::Ledger) {
             return Ok(());
         }
-        Ok(check_ledger(self.leader.inputs.overrides_load_error(), self.leader.state)?)
+        Ok(check_ledger(self.leader.inputs.overrides_load_error.as_ref(), self.leader.state)?)
     }
 
     pub(super) fn check_pause_and_alarm(&self, origin: Origin) -> Result<(), Reason> {
@@ -156,7 +153,7 @@ impl<'a> Handler<'a, '_> {
     }
 
     pub(super) fn safety(&self) -> Safety<'a> {
-        Safety::new(self.leader.inputs, self.leader.evidence, self.config, self.leader.state)
+        Safety::new(self.leader.inputs, self.config, self.leader.state)
     }
 
     pub(super) fn ask(&mut self, question: Question) -> Flow<Advice> {
@@ -197,8 +194,8 @@ impl<'a> Handler<'a, '_> {
     }
 
     const fn gate(&self) -> Gate<'_> {
-        let Leader { now, inputs, evidence, state, .. } = *self.leader;
-        Gate { now, state, overrides: self.leader.overrides, round: Some((inputs, evidence)) }
+        let Leader { now, inputs, state, .. } = *self.leader;
+        Gate { now, state, overrides: self.leader.overrides, round: Some(inputs) }
     }
 
     pub(super) fn perform<T>(&mut self, permit: Permit) -> Flow<T> {

@@ -22,6 +22,8 @@
 //! target goes ahead instead. Forced removals and transfers do not wait. A response that says who is a member needs a committed
 //! configuration, and otherwise fails with `change-in-progress`.
 
+#![allow(missing_docs, reason = "the remaining items are self-explanatory")]
+
 mod add;
 mod departures;
 pub(crate) mod handler;
@@ -30,12 +32,15 @@ mod overrides;
 mod planned;
 mod request;
 mod sequence;
+mod stop;
 mod transfer;
 
+pub use add::{AddressHolder, address_holder};
 pub use handler::Leader;
 pub use operation::{Advice, Operation, Outcome, Question};
 pub use request::{Caller, Request, Response};
 pub use sequence::RequestSequence;
+pub use stop::{StopAction, has_no_successor};
 
 pub use crate::core::safety::gate::{JointPermit, Permit};
 pub use crate::model::Change;

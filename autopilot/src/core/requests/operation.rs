@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use raft_types::{LogIndex, ServerId};
 
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::settings::Settings;
@@ -64,19 +63,13 @@ pub type Advice = Result<Vec<ServerId>, Vec<(ServerId, Reason)>>;
 
 impl Question {
     /// Answers from the latest round. If the promoter has failed, a leader can still hand over, but no server is promoted.
-    pub fn ask(
-        &self,
-        inputs: &Inputs,
-        evidence: &Evidence,
-        state: &State,
-        promoter: Option<&dyn Promoter>,
-    ) -> Advice {
+    pub fn ask(&self, inputs: &Inputs, state: &State, promoter: Option<&dyn Promoter>) -> Advice {
         match (self, promoter) {
-            (Self::Successors, _) => successors(inputs, evidence, state, promoter.unwrap_or(&StablePromoter)),
+            (Self::Successors, _) => successors(inputs, state, promoter.unwrap_or(&StablePromoter)),
             (Self::Standbys { .. }, None) => Ok(Vec::new()),
             (Self::Standbys { departing, except }, Some(promoter)) => {
-                let config = Settings::of(inputs, evidence);
-                let safety = Safety::new(inputs, evidence, &config, state);
+                let config = Settings::of(inputs);
+                let safety = Safety::new(inputs, &config, state);
                 let mut state = state.clone();
                 state.servers.retain(|id, it| it.is_voter() || !except.contains(id));
                 Ok(wanted_without(

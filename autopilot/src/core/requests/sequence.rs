@@ -49,7 +49,7 @@ impl RequestSequence {
     pub fn prepare(inputs: &mut Inputs) {
         if inputs.mode == Mode::Reconcile && !Origin::Apply.requires(Check::Pause) {
             inputs.reconciliation_enabled = true;
-            inputs.overrides_mut().paused = None;
+            inputs.overrides.paused = None;
         }
     }
 
@@ -78,8 +78,7 @@ impl RequestSequence {
     }
 
     fn decide(&mut self, leader: &mut Leader<'_>) -> Flow<Response> {
-        let (config, index) =
-            (&Settings::of(leader.inputs, leader.evidence), leader.state.configuration_index);
+        let (config, index) = (&Settings::of(leader.inputs), leader.state.configuration_index);
         let mut it =
             Handler { caller: &self.caller, view: &self.view, config, leader, progress: &mut self.progress };
         Ok(match &self.request {
@@ -216,7 +215,7 @@ impl RequestSequence {
     /// An operator who adds a server that was gone wants it to serve again. An override from after its removal is meant
     /// for its return, and stays.
     fn lift_earlier_overrides(&mut self, leader: &mut Leader<'_>, id: &ServerId) {
-        let Some(tombstone) = leader.inputs.history().tombstones.get(id) else { return };
+        let Some(tombstone) = leader.inputs.history.tombstones.get(id) else { return };
         if tombstone.is_reversible() {
             return;
         }
@@ -244,7 +243,7 @@ impl RequestSequence {
         if last.is_some() && !*is_observed {
             queue.push_back(Operation::Round(Mode::Watch));
         }
-        let is_plain_join = matches!(&changes[..], [(Change::Add { id, .. }, _)] if !leader.inputs.history().tombstones.contains_key(id));
+        let is_plain_join = matches!(&changes[..], [(Change::Add { id, .. }, _)] if !leader.inputs.history.tombstones.contains_key(id));
         if *must_store || (last.is_some() && !is_plain_join) {
             queue.push_back(Operation::StoreLedger { is_required: *must_store });
         }

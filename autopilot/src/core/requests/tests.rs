@@ -4,7 +4,7 @@ use raft_types::{Configuration, LogIndex, Server, Term};
 
 use super::*;
 use crate::core::control::tests::{NOW, SECOND, cluster, distinct_state, id, run_in};
-use crate::core::{Conditions, DryRunPlan, Evidence, Inputs, Mode, Probe, Round, Run};
+use crate::core::{Conditions, DryRunPlan, Inputs, Mode, Probe, Round, Run};
 use crate::model::{Actor, ClusterError, LeaveResponse, Machine, OverrideRequest, Phase, RequestError};
 use crate::promoter::{Requirements, StablePromoter};
 use crate::testing::Situation;
@@ -16,7 +16,6 @@ struct Driver {
     /// What the next round will find.
     actual: Inputs,
     inputs: Inputs,
-    evidence: Evidence,
     round: Round,
     run: Run,
     caller: Caller,
@@ -29,17 +28,8 @@ struct Driver {
 fn on(situation: Situation) -> Driver {
     let (mut run, round) = (run_in(&situation), situation.round(&StablePromoter));
     let (inputs, caller) = (situation.inputs, Caller::new(Actor::REQUESTER));
-    run.track(&inputs, &Evidence::default(), &round, &Requirements::default());
-    Driver {
-        actual: inputs.clone(),
-        inputs,
-        evidence: Evidence::default(),
-        round,
-        run,
-        caller,
-        hung: &[],
-        event: None,
-    }
+    run.track(&inputs, &round, &Requirements::default());
+    Driver { actual: inputs.clone(), inputs, round, run, caller, hung: &[], event: None }
 }
 
 /// Three voters and a standby. n5 was removed for silence, and its tombstone was lost.
@@ -67,15 +57,17 @@ impl Driver {
 
     /// Only these servers have one of the states.
     fn with_distinct_state(mut self, holders: &[&str]) -> Self {
-        self.evidence.reports.insert(id("n1"), distinct_state(holders));
+        for inputs in [&mut self.inputs, &mut self.actual] {
+            inputs.evidence.reports.insert(id("n1"), distinct_state(holders));
+        }
         self
     }
 
     fn lead<T>(&mut self, decide: impl FnOnce(&mut Leader<'_>) -> T) -> T {
-        let Self { actual, inputs, evidence, round: Round { state, plan, .. }, run, .. } = self;
-        let (now, overrides) = (actual.now, &mut actual.hand);
+        let Self { actual, inputs, round: Round { state, plan, .. }, run, .. } = self;
+        let (now, overrides) = (actual.now, &mut actual.overrides);
         let conditions = &Conditions::default();
-        decide(&mut Leader { now, run, overrides, conditions, inputs, evidence, state, plan })
+        decide(&mut Leader { now, run, overrides, conditions, inputs, state, plan })
     }
 
     /// Checks the operations of the request, which are followed by its response.
@@ -102,12 +94,12 @@ impl Driver {
         match operation {
             Operation::Round(mode) => {
                 self.inputs = Inputs { mode, ..self.actual.clone() };
-                self.round = Round::run(&self.inputs, &StablePromoter);
+                self.round = Round::decide(&self.inputs, &StablePromoter);
                 Outcome::Done
             }
             Operation::Ask(question) => {
-                let (evidence, state) = (&Evidence::default(), &self.round.state);
-                Outcome::Advised(question.ask(&self.inputs, evidence, state, Some(&StablePromoter)))
+                let state = &self.round.state;
+                Outcome::Advised(question.ask(&self.inputs, state, Some(&StablePromoter)))
             }
             Operation::Probe(_) => {
                 let (mut probe, mut view) = (Probe::begin(NOW, view), view.clone());
@@ -218,7 +210,7 @@ fn every_request_is_refused_on_a_server_that_no_longer_leads() {
 fn requests_do_nothing_until_the_ledger_is_read() {
     for request in requests_that_need_the_ledger() {
         let mut driver = after_a_removal();
-        driver.actual.orders_unread = Some("timeout".into());
+        driver.actual.overrides_load_error = Some("timeout".into());
         driver.inputs = driver.actual.clone();
         driver.check(request, "round => orders-unread");
     }
@@ -318,7 +310,7 @@ fn forced_request_gives_no_vote_without_a_probe_and_the_ledger() {
         "round ask probe refused ask store remove(n3, forced) round add(n9) round store => ok",
     );
     let mut driver = forced();
-    driver.actual.orders_unread = Some("timeout".into());
+    driver.actual.overrides_load_error = Some("timeout".into());
     driver.check(add("n9", "n3"), "round ask remove(n3, forced) round add(n9) round store => ok");
 }
 

@@ -4,10 +4,9 @@ use raft_types::ServerId;
 
 use super::handler::{Flow, Handler, Leader};
 use super::operation::Question;
-use crate::compat::codes::refusal;
 use crate::core::reconcile::faulty_leader;
 use crate::core::safety::checklist::Origin;
-use crate::model::{Change, ClusterError, Reason};
+use crate::model::{Change, ClusterError, Reason, RequestError};
 
 impl Handler<'_, '_> {
     pub(super) fn transfer<T>(&mut self, to: Option<&ServerId>) -> Flow<T> {
@@ -21,10 +20,12 @@ impl Handler<'_, '_> {
         let origin = if cannot_serve { Origin::Handover } else { Origin::Transfer };
         self.check(origin)?;
         let refuse = |reason: Reason| match to {
-            Some(id) => {
-                Err(refusal(&reason, format!("leadership was not transferred to {id}: {reason}")).into())
-            }
-            None => Err(refusal(&reason, &reason).into()),
+            Some(id) => Err(RequestError::refused(
+                &reason,
+                format!("leadership was not transferred to {id}: {reason}"),
+            )
+            .into()),
+            None => Err(RequestError::refused(&reason, &reason).into()),
         };
         let targets = match to.map(|id| state.server(id)) {
             None => self.successors()?,
@@ -52,7 +53,7 @@ impl Handler<'_, '_> {
             let name = |id| self.leader.state.server(id).map_or("", |server| server.label());
             let details: String =
                 obstacles.iter().map(|(id, reason)| format!("; {}: {reason}", name(id))).collect();
-            refusal(&Reason::NoSuccessor, format!("{}{details}", Reason::NoSuccessor)).into()
+            RequestError::refused(&Reason::NoSuccessor, format!("{}{details}", Reason::NoSuccessor)).into()
         })
     }
 }

@@ -32,11 +32,11 @@ use crate::model::{Capabilities, Config, Overrides, RaftState, Reason, ServerSta
 /// Checks steps against one state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Safety<'a> {
+    pub(crate) evidence: &'a Evidence,
     now: Time,
     pub(crate) config: &'a Settings,
     capabilities: Capabilities,
     overrides: &'a Overrides,
-    pub(crate) evidence: &'a Evidence,
     pub(crate) current: VoterSet<'a>,
     state: &'a State,
     voters: usize,
@@ -49,23 +49,18 @@ pub(crate) struct Safety<'a> {
 }
 
 impl<'a> Safety<'a> {
-    pub(crate) fn new(
-        inputs: &'a Inputs,
-        evidence: &'a Evidence,
-        config: &'a Settings,
-        state: &'a State,
-    ) -> Self {
+    pub(crate) fn new(inputs: &'a Inputs, config: &'a Settings, state: &'a State) -> Self {
         let now = inputs.now;
         let capabilities = inputs.capabilities;
-        let overrides = inputs.overrides();
+        let overrides = &inputs.overrides;
         let unready = || state.servers.values().filter(|server| server.is_unready_voter());
         Self {
             now,
             config,
             capabilities,
             overrides,
-            evidence,
-            current: VoterSet::current(state, evidence),
+            evidence: &inputs.evidence,
+            current: VoterSet::current(state, &inputs.evidence),
             state,
             voters: state.voters.len(),
             replicating_voters: state.healthy_voters_count() + unready().count(),

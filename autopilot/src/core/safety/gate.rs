@@ -25,7 +25,6 @@ use super::checklist::{Check, Origin};
 use super::listing;
 use super::probe::Probe;
 use crate::core::input::contact::{Contact, may_be_running};
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::model::{Change, NodeStatus, Overrides, Reason, ServerState, State, Step};
 
@@ -68,7 +67,7 @@ pub(crate) struct Gate<'a> {
     pub(crate) state: &'a State,
     pub(crate) overrides: &'a Overrides,
     /// What the state was computed from. A user's own driver does not pass it, and only performs steps that a round has checked.
-    pub(crate) round: Option<(&'a Inputs, &'a Evidence)>,
+    pub(crate) round: Option<&'a Inputs>,
 }
 
 impl Gate<'_> {

@@ -22,13 +22,13 @@ impl Gate<'_> {
         if !cfg!(debug_assertions) {
             return;
         }
-        let Some((inputs, evidence)) = self.round else { return };
+        let Some(inputs) = self.round else { return };
         let (Self { now, state, overrides, .. }, view) = (*self, &inputs.view);
         assert!(view.is_leader && view.term == inputs.term, "{change}: only this term's leader decides");
         let is_settled = view.configuration_committed && !view.configuration.is_joint();
         assert!(is_settled || change.is_transfer(), "{change}: a change is under way");
         assert!(
-            !origin.requires(Check::Ledger) || inputs.overrides_load_error().is_none(),
+            !origin.requires(Check::Ledger) || inputs.overrides_load_error.is_none(),
             "{change}: the ledger is unread"
         );
         assert!(
@@ -51,7 +51,8 @@ impl Gate<'_> {
         assert!(outgoing != Some(&view.id) || may_remove_leader, "{change}: the leader keeps its vote");
         assert!(incoming.is_none_or(|id| !overrides.is_blocked(id, now)), "{change}: an override bars it");
         if origin.requires(Check::Listing) {
-            let is_listed = |id: &ServerId| evidence.listed.get(id).is_some_and(|until| *until > state.at);
+            let is_listed =
+                |id: &ServerId| inputs.evidence.listed.get(id).is_some_and(|until| *until > state.at);
             let keeps_quorum = lost.is_some() || before.len().is_multiple_of(2);
             assert!(
                 incoming.is_none_or(|id| !is_listed(id) || (promoted.is_some() && keeps_quorum)),
@@ -99,7 +100,7 @@ impl Gate<'_> {
 
     /// Panics if the voter's demotion or removal leaves too few. One promotion pays for one failed voter.
     fn assert_minimums(&self, origin: Origin, change: &Change, reason: &Reason, voter: &ServerState) {
-        let Some((Inputs { config: Some(config), .. }, evidence)) = self.round else { return };
+        let Some(Inputs { config: Some(config), evidence, .. }) = self.round else { return };
         let remaining = self.state.voters.len() - 1;
         let before_promotion = evidence.settled_voters.or(self.state.stable_size);
         if !voter.health.healthy && before_promotion.is_some_and(|voters| remaining >= voters) {

@@ -73,7 +73,7 @@ fn wait_time(times: &[Time], max: usize, window: Duration, now: Time) -> Option<
 /// Returns the reason if the rate limit blocks all steps.
 pub(crate) fn rate_limit_reason(inputs: &Inputs, config: &Config) -> Option<Reason> {
     let policy = &config.changes;
-    let left = wait_time(&inputs.history().changes, policy.max, policy.window, inputs.now)?;
+    let left = wait_time(&inputs.history.changes, policy.max, policy.window, inputs.now)?;
     Some(Reason::RateLimit { left, max: policy.max, window: policy.window })
 }
 
@@ -86,9 +86,9 @@ pub(crate) fn check_transfer_rate(config: &Settings, evidence: &Evidence, now: T
 
 /// Returns the times that count against the removal budget, oldest first: the removals, and the failures of the demoted
 /// voters whose removal is still to come.
-fn budget_charges(inputs: &Inputs, evidence: &Evidence, state: &State) -> Vec<Time> {
-    let mut times = inputs.history().removals.clone();
-    for id in &evidence.demoted {
+fn budget_charges(inputs: &Inputs, state: &State) -> Vec<Time> {
+    let mut times = inputs.history.removals.clone();
+    for id in &inputs.evidence.demoted {
         times.extend(state.server(id).filter(|it| it.is_down()).map(|it| it.health.stable_since));
     }
     times.sort_unstable();
@@ -98,16 +98,15 @@ fn budget_charges(inputs: &Inputs, evidence: &Evidence, state: &State) -> Vec<Ti
 /// Checks the budget and cool-down for removing a server or demoting it as unhealthy.
 pub(crate) fn check_removal_rate(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Config,
     state: &State,
     server: &ServerState,
 ) -> Result<(), Reason> {
     let is_voter = server.is_voter();
     let policy = &config.removal;
-    let history = inputs.history();
+    let history = &inputs.history;
     let now = inputs.now;
-    if let Some(left) = wait_time(&budget_charges(inputs, evidence, state), policy.budget, policy.window, now)
+    if let Some(left) = wait_time(&budget_charges(inputs, state), policy.budget, policy.window, now)
         && !is_surplus(state, server)
     {
         return Err(Reason::RemovalBudget { left, max: policy.budget, window: policy.window });
@@ -122,7 +121,6 @@ pub(crate) fn check_removal_rate(
 /// Checks that the budget has room for one more removal after `earlier` ones, or else for as many as it ever has.
 pub(crate) fn check_budget_after(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Config,
     state: &State,
     earlier: usize,
@@ -131,7 +129,7 @@ pub(crate) fn check_budget_after(
     if max == 0 || earlier == 0 {
         return Ok(());
     }
-    let charges = budget_charges(inputs, evidence, state);
+    let charges = budget_charges(inputs, state);
     let left = wait_time(&charges, max.saturating_sub(earlier).max(1), window, inputs.now);
     left.map_or(Ok(()), |left| Err(Reason::RemovalBudget { left, max, window }))
 }
@@ -140,19 +138,18 @@ pub(crate) fn check_budget_after(
 /// for the cool-down, because the first demotion may gain nothing without the second.
 pub(crate) fn check_demotion_rate(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Config,
     state: &State,
     voter: &ServerState,
 ) -> Result<(), Reason> {
-    let history = inputs.history();
+    let history = &inputs.history;
     let previous = history.servers.get(&voter.id).filter(|it| !it.healthy);
     let failed_at = previous.map(|it| it.dead_since().min(it.since + HUNG_AFTER));
     // A new leader knows only that the voter has been down since before its term.
     let is_inherited = previous.is_some_and(|it| it.since <= state.first_state_at);
     let failed_before = failed_at.is_some() && failed_at <= history.voter_removed_at;
     let failed_together = config.removal.swap && (failed_before || is_inherited);
-    match check_removal_rate(inputs, evidence, config, state, voter) {
+    match check_removal_rate(inputs, config, state, voter) {
         Err(Reason::RemovalCoolDown { .. }) if failed_together => Ok(()),
         result => result,
     }

@@ -13,14 +13,14 @@ use crate::model::{Reason, ServerState, State};
 
 /// Checks that the cluster may rely on the server.
 pub(crate) fn check_reliable(state: &State, server: &ServerState) -> Result<(), Reason> {
-    match server.listed_until() {
+    match server.listed_until {
         Some(until) => Err(Reason::Listed { server: server.id.clone(), left: until.since(state.at) }),
         None => Ok(()),
     }
 }
 
 pub(crate) fn is_listed(server: &ServerState) -> bool {
-    server.listed_until().is_some()
+    server.listed_until.is_some()
 }
 
 /// Checks a step in which a server gains a vote, loses one, or both. `works` says which of the voters count for a quorum.

@@ -8,6 +8,7 @@ use super::gate::Gate;
 use super::probe::Probe;
 use super::voter_count::fewest_as_tolerant;
 use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
 use crate::model::{Change, MemberReport, RaftState, Reason, ServerState};
 use crate::promoter::StablePromoter;
@@ -19,15 +20,16 @@ fn three() -> Situation {
 }
 
 fn held(situation: Situation, id: &str) -> Situation {
-    situation.with(|it| it.hand.leaving.extend([(id.into(), it.now + Duration::from_secs(60))]))
+    situation.with(|it| it.overrides.leaving.extend([(id.into(), it.now + Duration::from_secs(60))]))
 }
 
 /// Runs a check that is written like `swap s1 n3`, while these links are broken.
 fn check(situation: &Situation, words: &str, links: &[(&str, &str)]) -> Result<(), Reason> {
     let broken_links = links.iter().map(|&(from, to)| (from.into(), to.into())).collect();
-    let evidence = Evidence { broken_links, ..Evidence::default() };
-    let (config, state) = (Settings::of(&situation.inputs, &evidence), situation.state(&StablePromoter));
-    let safety = Safety::new(&situation.inputs, &evidence, &config, &state);
+    let inputs =
+        &Inputs { evidence: Evidence { broken_links, ..Evidence::default() }, ..situation.inputs.clone() };
+    let (config, state) = (Settings::of(&situation.inputs), situation.state(&StablePromoter));
+    let safety = Safety::new(inputs, &config, &state);
     let server = |id: &str| match id {
         "staging" => ServerState { raft_state: RaftState::Staging, ..state.servers[&"s1".into()].clone() },
         id => state.servers[&id.into()].clone(),
@@ -108,8 +110,8 @@ fn change_that_breaks_the_guarantee_panics() {
         view.stats.retain(|id, _| id.as_str() != hung);
         view.stats.values_mut().for_each(|it| it.last_index = view.last.index);
         probe.observe(inputs.now, &view);
-        let round = Some((inputs, &Evidence::default()));
-        let gate = Gate { now: inputs.now, state, overrides: inputs.overrides(), round };
+        let round = Some(inputs);
+        let gate = Gate { now: inputs.now, state, overrides: &inputs.overrides, round };
         let assert = std::panic::AssertUnwindSafe(|| {
             gate.assert_kept(origin, &change, &Reason::Requested, Some(&probe));
         });
@@ -125,7 +127,7 @@ fn second_demotion_for_one_promotion_panics() {
     use crate::model::Step;
 
     let five = three().voter("n4").voter("n5").failed("n4").failed("n5");
-    let five = five.with(|it| (it.memory.stable_size, it.memory.voters) = (Some(5), 5));
+    let five = five.with(|it| (it.history.stable_size, it.history.voters) = (Some(5), 5));
     let (change, reason) =
         (Change::Step(Step::Demote { id: "n5".into() }), Reason::Down { before: 0, after: 0 });
     for (min_quorum, voters_before, expected) in
@@ -133,16 +135,15 @@ fn second_demotion_for_one_promotion_panics() {
     {
         let situation =
             five.clone().config(|it| (it.min_quorum, it.removal.only_when_replaced) = (min_quorum, true));
-        let (inputs, state) = (&situation.inputs, &situation.state(&StablePromoter));
-        let evidence = &Evidence { settled_voters: Some(voters_before), ..Evidence::default() };
-        let gate =
-            Gate { now: inputs.now, state, overrides: inputs.overrides(), round: Some((inputs, evidence)) };
+        let state = &situation.state(&StablePromoter);
+        let inputs = &situation.with(|it| it.evidence.settled_voters = Some(voters_before)).inputs;
+        let gate = Gate { now: inputs.now, state, overrides: &inputs.overrides, round: Some(inputs) };
         let assert =
             std::panic::AssertUnwindSafe(|| gate.assert_kept(Origin::Automatic, &change, &reason, None));
         let message = std::panic::catch_unwind(assert).err().map(|it| *it.downcast::<String>().unwrap());
         assert_eq!(message, expected.map(|text| format!("{change}: it leaves fewer voters than {text}")));
         // Without settings, there is no minimum.
-        let round = Some((&Inputs { config: None, ..inputs.clone() }, evidence));
+        let round = Some(&Inputs { config: None, ..inputs.clone() });
         Gate { round, ..gate }.assert_kept(Origin::Automatic, &change, &reason, None);
     }
 }
@@ -151,8 +152,8 @@ fn second_demotion_for_one_promotion_panics() {
 fn gate_refuses_a_missing_probe_unless_the_engine_cannot_make_one() {
     let situation = three();
     let (inputs, state) = (&situation.inputs, &situation.state(&StablePromoter));
-    let round = Some((inputs, &Evidence::default()));
-    let gate = Gate { now: inputs.now, state, overrides: inputs.overrides(), round };
+    let round = Some(inputs);
+    let gate = Gate { now: inputs.now, state, overrides: &inputs.overrides, round };
     let permit =
         |probe| gate.permit(Origin::Transfer, Change::Transfer("n2".into()), Reason::Requested, probe);
     assert_eq!(permit(None).unwrap_err().code(), "unproven");

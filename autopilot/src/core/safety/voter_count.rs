@@ -90,14 +90,14 @@ impl VoterCount {
 /// Returns the most voters that were stable together, less those that an operator, the promoter or a leave has taken away
 /// since. A removal for silence does not lower it.
 pub(crate) fn reached(inputs: &Inputs, state: &State) -> Option<usize> {
-    let previous = inputs.history().stable_size;
+    let previous = inputs.history.stable_size;
     if !inputs.view.is_leader {
         return previous;
     }
     let voters = state.voters.len();
     // An uncommitted removal may be autopilot's own, which has not been recorded yet.
     let reduction = match state.configuration_committed {
-        true => inputs.history().voters.saturating_sub(voters),
+        true => inputs.history.voters.saturating_sub(voters),
         false => 0,
     };
     let reduced = previous.map(|size| size.saturating_sub(reduction).max(size.min(voters)));

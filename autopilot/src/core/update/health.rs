@@ -23,7 +23,6 @@ use std::time::Duration;
 use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 
 use super::flaps;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
 use crate::model::{
@@ -45,7 +44,6 @@ pub(super) struct Sample<'a> {
 /// The thresholds for all servers, computed once per round.
 pub(super) struct Thresholds<'a> {
     inputs: &'a Inputs,
-    evidence: &'a Evidence,
     policy: &'a HealthPolicy,
     /// The end of the leader's log.
     pub(super) leader: Option<EntryId>,
@@ -85,11 +83,10 @@ impl Limits {
 }
 
 impl<'a> Thresholds<'a> {
-    pub(super) fn new(inputs: &'a Inputs, evidence: &'a Evidence, config: &'a Settings) -> Self {
+    pub(super) fn new(inputs: &'a Inputs, config: &'a Settings) -> Self {
         let policy = &config.health;
         Self {
             inputs,
-            evidence,
             policy,
             leader: leader_log(inputs),
             limits: Limits::of(config, 100),
@@ -130,7 +127,7 @@ pub(super) fn combined(
 
 /// Returns this round's measurement, or else the latest stored one. The leader uses its own log.
 pub(super) fn sample<'a>(
-    &Thresholds { inputs, evidence, leader, .. }: &Thresholds<'a>,
+    &Thresholds { inputs, leader, .. }: &Thresholds<'a>,
     config: &Settings,
     id: &ServerId,
     stats: Option<ServerStats>,
@@ -149,17 +146,17 @@ pub(super) fn sample<'a>(
         }
     };
     let allowance = Limits {
-        last_contact: config.contact_allowance(evidence.latency(id)),
-        behind: config.trailing_allowance(evidence.in_flight(id)),
+        last_contact: config.contact_allowance(inputs.evidence.latency(id)),
+        behind: config.trailing_allowance(inputs.evidence.in_flight(id)),
     };
     // It has had no part in the election, so it must sync the term before it responds, and then the entry.
     let syncs = if stats.last_contact.is_some() { 2 } else { 1 };
-    let leads_for = inputs.now.since(inputs.history().first_state_at.unwrap_or(inputs.now));
+    let leads_for = inputs.now.since(inputs.history.first_state_at.unwrap_or(inputs.now));
     let is_catching_up = config.stall_limit().is_some_and(|limit| leads_for < limit * syncs)
         && leader.is_some_and(|it| it.term != stats.last_term)
         && previous.is_some_and(|it| it.healthy && it.credit >= config.server_stabilization_time)
         && !view.configuration.is_voter(id);
-    Sample { stats, at, allowance, report: evidence.report(id), is_catching_up }
+    Sample { stats, at, allowance, report: inputs.evidence.report(id), is_catching_up }
 }
 
 /// Evaluates one server into `health` and updates its `history`. `has_history` is false for a new server. `fault`
@@ -230,15 +227,11 @@ pub(super) fn evaluate(
 }
 
 /// Returns the reason if most of the voters that tried cannot connect to this one.
-pub(super) fn unreachable(
-    inputs: &Inputs,
-    evidence: &Evidence,
-    id: &ServerId,
-    status: NodeStatus,
-) -> Option<HealthReason> {
+pub(super) fn unreachable(inputs: &Inputs, id: &ServerId, status: NodeStatus) -> Option<HealthReason> {
     let of_application = inputs.witnesses.get(id).filter(|_| inputs.view.is_leader && inputs.view.id == *id);
-    let Witnesses { dead, alive } =
-        of_application.copied().unwrap_or_else(|| evidence.reachability(&inputs.view.configuration, id));
+    let Witnesses { dead, alive } = of_application
+        .copied()
+        .unwrap_or_else(|| inputs.evidence.reachability(&inputs.view.configuration, id));
     (status == NodeStatus::Alive && dead > alive)
         .then(|| HealthReason::Unreachable { failed: dead, of: dead.saturating_add(alive) })
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::model::{
@@ -43,13 +42,12 @@ fn returned<'a>(
 /// Returns the returning servers that could be promoted now.
 fn promotable<'a>(
     inputs: &'a Inputs,
-    evidence: &Evidence,
     config: &Config,
     state: &'a State,
 ) -> impl Iterator<Item = &'a ServerState> + use<'a> {
-    returned(inputs.history(), &evidence.demoted, config, state)
+    returned(&inputs.history, &inputs.evidence.demoted, config, state)
         .into_iter()
-        .filter(|server| server.health.healthy && !inputs.overrides().is_blocked(&server.id, inputs.now))
+        .filter(|server| server.health.healthy && !inputs.overrides.is_blocked(&server.id, inputs.now))
 }
 
 /// Returns whether promoting all returning servers raises the failure tolerance.
@@ -61,12 +59,11 @@ const fn raises_tolerance(voters: usize, rejoined: usize) -> bool {
 /// tolerance.
 pub(crate) fn mark_stable(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Config,
     promoter: &mut GuardedPromoter<'_>,
     state: &mut State,
 ) {
-    let promotable = promotable(inputs, evidence, config, state).filter(|server| promoter.may_vote(server));
+    let promotable = promotable(inputs, config, state).filter(|server| promoter.may_vote(server));
     let promotable: Vec<ServerId> = promotable.map(|server| server.id.clone()).collect();
     if !raises_tolerance(state.voters.len(), promotable.len()) {
         return;
@@ -81,13 +78,11 @@ pub(crate) fn mark_stable(
 /// Returns why this server skips the stabilization time, if it does.
 pub(crate) fn reason(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Config,
     state: &State,
     server: &ServerState,
 ) -> Option<Reason> {
-    let promotable: Vec<&ServerId> =
-        promotable(inputs, evidence, config, state).map(|server| &server.id).collect();
+    let promotable: Vec<&ServerId> = promotable(inputs, config, state).map(|server| &server.id).collect();
     let is_stable = server.health.is_stable(config.server_stabilization_time, inputs.now);
     if is_stable || !promotable.contains(&&server.id) {
         return None;
@@ -124,7 +119,7 @@ pub(crate) fn keep_flap_counts(
     state: &State,
     servers: &mut BTreeMap<ServerId, ServerHistory>,
 ) {
-    let before = inputs.history();
+    let before = &inputs.history;
     let removed = before.tombstones.values().filter(|tombstone| tombstone.is_reversible());
     for id in removed.map(|tombstone| &tombstone.id).filter(|id| state.server(id).is_none()) {
         if let Some(&ServerHistory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {

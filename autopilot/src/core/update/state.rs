@@ -9,7 +9,6 @@ use raft_types::{Server, ServerId, Suffrage, Time};
 use super::health::{self, Thresholds};
 use super::progress::Progress;
 use super::{flaps, returning};
-use crate::compat::keys;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
@@ -28,7 +27,6 @@ use crate::promoter::Description;
 /// decisions.
 pub(crate) fn build_state(
     inputs: &Inputs,
-    evidence: &Evidence,
     config: &Settings,
     promoter: &mut GuardedPromoter<'_>,
     buffers: &mut RoundBuffers,
@@ -37,22 +35,21 @@ pub(crate) fn build_state(
     let members = reuse::by_id(view.configuration.servers());
     let mut sources = Sources {
         inputs,
-        evidence,
         config,
-        first_state_at: inputs.history().first_state_at.unwrap_or(inputs.now),
-        thresholds: Thresholds::new(inputs, evidence, config),
+        first_state_at: inputs.history.first_state_at.unwrap_or(inputs.now),
+        thresholds: Thresholds::new(inputs, config),
         known: Cursor::new(&inputs.known.servers),
         engine: Cursor::new(&view.stats),
         fetched: inputs.fetched.as_ref().map(Cursor::new),
-        previous: Cursor::new(&inputs.history().servers),
+        previous: Cursor::new(&inputs.history.servers),
     };
-    let RoundBuffers { state: reusable_state, memory: reusable_history } = buffers;
+    let RoundBuffers { state: reusable_state, history: reusable_history } = buffers;
     let mut servers = reuse::refill(&mut reusable_state.servers, &members, reuse::initial_state);
     let mut histories = reuse::refill(&mut reusable_history.servers, &members, |_| ServerHistory::default());
     for ((member, server), history) in members.iter().zip(servers.values_mut()).zip(histories.values_mut()) {
         evaluate_member(member, &mut sources, server, history);
     }
-    let mut descriptions = reset_details(evidence, inputs.now, &mut servers);
+    let mut descriptions = reset_details(inputs, &mut servers);
     let mut state = State {
         at: inputs.now,
         first_state_at: sources.first_state_at,
@@ -63,46 +60,31 @@ pub(crate) fn build_state(
         configuration_committed: view.configuration_committed,
         server_stabilization_time: config.server_stabilization_time,
         promoter: promoter.name().to_string(),
+        min_quorum: config.min_quorum,
+        replicas_differ: inputs.evidence.distinct_states().next().is_some(),
+        promoter_memory: inputs.evidence.promoter_memory.clone(),
         servers,
         ..State::default()
     };
-    summarise(&mut state, evidence);
+    summarise(&mut state, &inputs.evidence);
     let reached = voter_count::reached(inputs, &state);
-    state.stable_size = inputs.history().stable_size;
-    add_reserved_details(&mut state, evidence);
+    state.stable_size = inputs.history.stable_size;
     let eligible = mark_blocked(inputs, config, &mut state, promoter);
-    returning::mark_stable(inputs, evidence, config, promoter, &mut state);
-    describe(inputs, evidence, &mut state, promoter, &mut descriptions);
+    returning::mark_stable(inputs, config, promoter, &mut state);
+    describe(inputs, &mut state, promoter, &mut descriptions);
     state.stable_size =
         VoterCount::new(config, &state, promoter.required_voters()).stable_size(&state, reached, eligible);
     (state, histories)
 }
 
-fn add_reserved_details(state: &mut State, evidence: &Evidence) {
-    state.set_promoter_memory(&evidence.promoter_memory);
-    if evidence.distinct_states().next().is_some() {
-        state.details.insert(keys::REPLICAS_DIFFER.to_owned(), true.to_string());
-    }
-}
-
-/// Resets each server's `details` to this round's latency measurements and listing. Returns the entries that the promoter set
-/// earlier, for reuse.
-fn reset_details(
-    evidence: &Evidence,
-    now: Time,
-    servers: &mut BTreeMap<ServerId, ServerState>,
-) -> Vec<Description> {
-    let mut latencies = Cursor::new(&evidence.latencies);
+/// Gives each server this round's latency measurements and listing. Returns the details that the promoter set earlier, for reuse.
+fn reset_details(inputs: &Inputs, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
+    let mut latencies = Cursor::new(&inputs.evidence.latencies);
     let reset = |server: &mut ServerState| {
-        let mut details = take(&mut server.details);
-        details.retain(|key, _| !keys::is_reserved(key));
-        if let Some(stats) = latencies.find(&server.id) {
-            keys::write_latency(stats, &mut server.details);
-        }
-        if let Some(until) = evidence.listed.get(&server.id).filter(|until| **until > now) {
-            keys::write_listed_until(*until, &mut server.details);
-        }
-        Description { details, ..Description::default() }
+        server.measured = latencies.find(&server.id).cloned().unwrap_or_default();
+        server.listed_until =
+            inputs.evidence.listed.get(&server.id).copied().filter(|until| *until > inputs.now);
+        Description { details: take(&mut server.details), ..Description::default() }
     };
     servers.values_mut().map(reset).collect()
 }
@@ -119,7 +101,7 @@ pub(crate) fn mark_blocked(
     for server in state.servers.values_mut() {
         let reason = if promoter.may_vote(server) {
             eligible += 1;
-            inputs.overrides().blocked_by(&server.id, inputs.now)
+            inputs.overrides.blocked_by(&server.id, inputs.now)
         } else {
             Some(promoter.never_votes(server))
         };
@@ -141,7 +123,6 @@ pub(crate) fn mark_blocked(
 /// The data from which members are evaluated. Lookups must be in id order.
 struct Sources<'a> {
     inputs: &'a Inputs,
-    evidence: &'a Evidence,
     config: &'a Settings,
     first_state_at: Time,
     thresholds: Thresholds<'a>,
@@ -168,7 +149,7 @@ fn evaluate_member(
         None => engine.copied(),
     };
     let previous = sources.previous.find(id);
-    let Sources { inputs, evidence, config, first_state_at, thresholds, .. } = sources;
+    let Sources { inputs, config, first_state_at, thresholds, .. } = sources;
     let view = &inputs.view;
     match previous {
         Some(previous) => reuse::copy_history(history, previous),
@@ -176,14 +157,14 @@ fn evaluate_member(
     }
     // A member counts as left if the application omits it, but not if the application failed to respond.
     let omitted = if inputs.known.error.is_some() { NodeStatus::Unknown } else { NodeStatus::Left };
-    let node_status = match evidence.progressing.contains(id) {
+    let node_status = match inputs.evidence.progressing.contains(id) {
         true => NodeStatus::Alive,
         false => known.map_or(omitted, |server| server.node_status),
     };
     let sample = health::sample(thresholds, config, id, stats, previous);
     let progress = Progress::measure(
         inputs,
-        config.contact_limit(evidence.latency(id)),
+        config.contact_limit(inputs.evidence.latency(id)),
         thresholds.leader,
         id,
         &sample.stats,
@@ -191,7 +172,7 @@ fn evaluate_member(
     let fault = progress
         .stall(config, sample.at, history)
         .filter(|_| !sample.is_catching_up)
-        .or_else(|| health::unreachable(inputs, evidence, id, node_status));
+        .or_else(|| health::unreachable(inputs, id, node_status));
     let has_history = previous.is_some();
     health::evaluate(thresholds, node_status, &sample, fault, history, has_history, &mut server.health);
     history.stats = ServerStats { last_index: progress.durable, ..sample.stats };
@@ -233,8 +214,7 @@ fn evaluate_member(
 fn remember_identity(known: &KnownServer, history: &mut ServerHistory) {
     share_arc(&mut history.name, &known.name);
     share_arc(&mut history.version, &known.version);
-    let filtered = keys::application_meta(&known.meta, &history.meta);
-    share_arc(&mut history.meta, filtered.as_ref().unwrap_or(&known.meta));
+    share_arc(&mut history.meta, &known.meta);
 }
 
 pub(crate) fn summarise(state: &mut State, evidence: &Evidence) {
@@ -269,31 +249,18 @@ pub(crate) fn summarise(state: &mut State, evidence: &Evidence) {
 /// computes the optimistic failure tolerance.
 fn describe(
     inputs: &Inputs,
-    evidence: &Evidence,
     state: &mut State,
     promoter: &mut GuardedPromoter<'_>,
     descriptions: &mut [Description],
 ) {
     promoter.describe(state, descriptions);
     for (server, description) in state.servers.values_mut().zip(descriptions) {
-        let measurements = std::mem::replace(&mut server.details, take(&mut description.details));
-        server.details.extend(measurements);
+        server.details = take(&mut description.details);
         server.node_type = take(&mut description.node_type);
     }
-    let min_quorum = inputs.config.as_ref().map(|config| config.min_quorum).filter(|min| *min > 0);
-    state.details.extend(min_quorum.map(|min| (State::MIN_QUORUM.to_owned(), min.to_string())));
-    let mut details = promoter.state_details(state);
-    // The default of `Promoter::voters_wanted` looks for the promoter's own entry in the state.
-    keys::write_voters_wanted(keys::read_voters_wanted(&details), &mut state.details);
-    let voters_wanted = promoter.voters_wanted(state);
-    if voters_wanted.is_some() {
-        details.append(&mut state.details);
-    }
-    keys::write_voters_wanted(voters_wanted, &mut details);
-    state.details = details;
-    add_reserved_details(state, evidence);
+    (state.details, state.voters_wanted) = (promoter.state_details(state), promoter.voters_wanted(state));
     let promotable = state.servers.values().filter(|server| is_standby(server)).count();
-    state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(promoter);
+    state.domain_tolerance = VoterSet::current(state, &inputs.evidence).domain_tolerance(promoter);
     state.optimistic_failure_tolerance = match state.failure_tolerance {
         // The next failure ends the quorum, without which no standby can be promoted.
         0 => 0,
@@ -307,7 +274,7 @@ pub(crate) fn next_history(
     state: &State,
     mut servers: BTreeMap<ServerId, ServerHistory>,
 ) -> History {
-    let previous = inputs.history();
+    let previous = &inputs.history;
     returning::keep_flap_counts(inputs, state, &mut servers);
     let committed = state.configuration_committed;
     History {

@@ -19,7 +19,7 @@ pub(crate) fn evaluate(inputs: &Inputs, config: &Settings, state: &State) -> Opt
     if duration.is_zero() {
         return None;
     }
-    let previous = inputs.history().suspended.filter(|suspension| suspension.until > inputs.now);
+    let previous = inputs.history.suspended.filter(|suspension| suspension.until > inputs.now);
     let cause = if has_time_gap(inputs) {
         SuspensionCause::TimeGap
     } else if inputs.view.is_leader && is_partitioned(inputs, config, state) {
@@ -34,7 +34,7 @@ pub(crate) fn evaluate(inputs: &Inputs, config: &Settings, state: &State) -> Opt
 /// Returns whether the time since the last poll exceeds the maximum measurement age, or the clock went backwards.
 fn has_time_gap(inputs: &Inputs) -> bool {
     inputs
-        .history()
+        .history
         .last_state_at
         .is_some_and(|last| inputs.now < last || inputs.now.since(last) > inputs.stats_age_max)
 }

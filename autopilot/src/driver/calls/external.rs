@@ -221,10 +221,7 @@ impl ExternalCalls {
         // The task replaces both values.
         let overrides = Overrides::default();
         let reconciliation_enabled = false;
-        Ok((
-            Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled },
-            alarms,
-        ))
+        Ok((Gathered { view, capabilities, fetched, witnesses, overrides, reconciliation_enabled }, alarms))
     }
 
     /// Asks the witnesses about the members that the application does not report as alive.

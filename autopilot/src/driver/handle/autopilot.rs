@@ -74,8 +74,7 @@ pub enum Status {
 ///   [`apply`](Self::apply), [`preview`](Self::preview)
 /// * **[Drive an autoscaler](#drive-an-autoscaler)**: [`capacity`](Self::capacity),
 ///   [`capacity_changes`](Self::capacity_changes)
-/// * **[Replay decisions](#replay-decisions)**: [`recorded_rounds`](Self::recorded_rounds), [`rounds`](Self::rounds),
-///   [`records`](Self::records)
+/// * **[Replay decisions](#replay-decisions)**: [`recorded_rounds`](Self::recorded_rounds)
 /// * **[Stop a server safely](#stop-a-server-safely)**: [`safe_to_stop`](Self::safe_to_stop),
 ///   [`prepare_stop`](Self::prepare_stop), [`cancel_leave`](Self::cancel_leave)
 /// * **[Override decisions](#override-decisions)**: [`cordon`](Self::cordon), [`uncordon`](Self::uncordon),

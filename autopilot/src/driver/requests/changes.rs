@@ -43,7 +43,6 @@ impl Task {
             state: &cx.state(),
             plan: &cx.plan(),
             inputs: &round.record.inputs,
-            evidence: &round.evidence,
             conditions: &cx.conditions,
             run: &mut cx.run,
             overrides: &mut cx.overrides,
@@ -99,9 +98,7 @@ impl Task {
     async fn ask(&self, question: Question) -> Advice {
         let round = self.cx.recent_rounds.newest_round().expect("every operation rests on a round").clone();
         let state = self.cx.state();
-        let ask = move |promoter: Option<&dyn Promoter>| {
-            question.ask(&round.record.inputs, &round.evidence, &state, promoter)
-        };
+        let ask = move |promoter: Option<&dyn Promoter>| question.ask(&round.record.inputs, &state, promoter);
         let fallback = ask.clone();
         self.promoter
             .call(&self.cx.external, move |promoter| ask(Some(promoter)))

@@ -36,15 +36,15 @@ impl Task {
     pub(super) async fn tombstones(&mut self) -> Result<Vec<Tombstone>, RequestError> {
         self.ensure_ledger_loaded().await?;
         let state = self.cx.state();
-        let tombstones = self.cx.run.history().tombstones.values();
+        let tombstones = self.cx.run.history.tombstones.values();
         Ok(tombstones.filter(|tombstone| state.server(&tombstone.id).is_none()).cloned().collect())
     }
 
     /// Gathers inputs and runs a round without recording or publishing it.
     pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
-        let (inputs, evidence) = self.fresh_inputs(Mode::Watch).await?;
-        self.cx.run.history_mut().clone_from(inputs.history());
-        let (_, mut round) = self.compute_round(inputs, &evidence).await;
+        let inputs = self.fresh_inputs(Mode::Watch).await?;
+        self.cx.run.history.clone_from(&inputs.history);
+        let (_, mut round) = self.compute_round(inputs).await;
         self.cx.conditions.apply(&mut round.state);
         Ok(Arc::new(round.state))
     }
@@ -52,9 +52,9 @@ impl Task {
     pub(super) async fn dry_run(&mut self) -> Result<DryRunPlan, RequestError> {
         // Until the operator overrides are loaded, the plan would be empty.
         self.ensure_ready().await?;
-        let (inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
-        self.cx.run.history_mut().clone_from(inputs.history());
-        let decide = move |promoter: &dyn Promoter| DryRunPlan::decide(&inputs, &evidence, promoter);
+        let inputs = self.fresh_inputs(Mode::Reconcile).await?;
+        self.cx.run.history.clone_from(&inputs.history);
+        let decide = move |promoter: &dyn Promoter| DryRunPlan::compute(&inputs, promoter);
         let result = self.promoter.call(&self.cx.external, decide).await;
         result.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
@@ -62,20 +62,19 @@ impl Task {
     /// Predicts what autopilot would do with other settings, without changing anything.
     pub(super) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
         self.ensure_ready().await?;
-        let (mut inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
-        self.cx.run.history_mut().clone_from(inputs.history());
+        let mut inputs = self.fresh_inputs(Mode::Reconcile).await?;
+        self.cx.run.history.clone_from(&inputs.history);
         let current = inputs.config.replace(settings.config.clone()).unwrap_or_default();
         let thresholds = |it: &Config| (it.last_contact_threshold, it.max_trailing_logs, it.health.clone());
         let same_health = thresholds(&current) == thresholds(&settings.config);
         if !same_health {
             // Evaluate health as if the new thresholds had long been in force.
-            Preview::settle_health_with(&mut inputs, &evidence, &self.sample_views().await);
+            Preview::settle_health(&mut inputs, &self.sample_views().await);
         }
         let (roster, capacity) =
             (self.cx.run.roster().clone(), settings.capacity.unwrap_or(self.cx.run.capacity_config()));
-        let compute = move |promoter: &dyn Promoter| {
-            Preview::with_capacity((&inputs, &evidence), promoter, roster, capacity)
-        };
+        let compute =
+            move |promoter: &dyn Promoter| Preview::with_capacity(&inputs, promoter, roster, capacity);
         let preview = match settings.promoter {
             Some(promoter) => self.cx.external.try_promoter(promoter, compute).await,
             None => self.promoter.call(&self.cx.external, compute).await,

@@ -116,7 +116,7 @@ impl Context {
     /// whose replacement servers get new ids, they would accumulate up to the limit on overrides. `old_tombstones` are
     /// those from before the last removal.
     pub(crate) fn drop_orphaned_overrides(&mut self, old_tombstones: &BTreeMap<ServerId, Tombstone>) {
-        let (state, tombstones) = (self.state(), &self.run.history().tombstones);
+        let (state, tombstones) = (self.state(), &self.run.history.tombstones);
         for id in
             old_tombstones.keys().filter(|id| !tombstones.contains_key(*id) && state.server(id).is_none())
         {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft_types::ServerId;
 
 use super::context::Context;
-use crate::core::{Evidence, Inputs};
+use crate::core::Inputs;
 use crate::model::duration_text::short;
 use crate::model::{Actor, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason};
 use crate::notes;
@@ -40,11 +40,11 @@ impl LedgerStore {
     }
 
     /// Loads the ledger into the inputs of a round if that is due, and tells the round if it is still missing.
-    pub(crate) async fn load_once(&mut self, cx: &mut Context, inputs: &mut Inputs, evidence: &mut Evidence) {
+    pub(crate) async fn load_once(&mut self, cx: &mut Context, inputs: &mut Inputs) {
         if self.load_error.is_some() && self.caught_up && inputs.view.leads_in(cx.shared.term()) {
-            self.load(cx, inputs, evidence).await;
+            self.load(cx, inputs).await;
         }
-        inputs.orders_unread.clone_from(&self.load_error);
+        inputs.overrides_load_error.clone_from(&self.load_error);
     }
 
     /// Waits up to `timeout` until this server has applied everything that earlier leaders committed. Before
@@ -78,7 +78,7 @@ impl LedgerStore {
     /// Loads the previous leader's ledger, if there is one. Call it only on the leader, since another leader
     /// could still be updating the ledger. Until loading succeeds, autopilot must neither overwrite the ledger
     /// nor take a step that an override in it could forbid.
-    async fn load(&mut self, cx: &mut Context, inputs: &mut Inputs, evidence: &mut Evidence) {
+    async fn load(&mut self, cx: &mut Context, inputs: &mut Inputs) {
         let stored = match cx.external.load_ledger().await {
             Ok(stored) => stored,
             Err(error) => {
@@ -93,13 +93,13 @@ impl LedgerStore {
             let gap = cx.external.cluster.time_since_previous_leader().unwrap_or(Duration::MAX);
             let config = inputs.config.clone().unwrap_or_default();
             let (current, age) = ledger.at_end_of_term(stored.age_min..=stored.age, gap, &config);
-            Ok((cx.run.import(&current, age, inputs, evidence)?, ledger))
+            Ok((cx.run.import(&current, age, inputs)?, ledger))
         });
         let refused = match imported {
             Ok((refused, ledger)) => {
                 cx.publisher.inherit_audit(ledger.audit(inputs.now, stored.age));
-                audit_expired(cx, &ledger.overrides, inputs.overrides(), stored.age_min);
-                cx.overrides.clone_from(inputs.overrides());
+                audit_expired(cx, &ledger.overrides, &inputs.overrides, stored.age_min);
+                cx.overrides.clone_from(&inputs.overrides);
                 cx.publish_overrides();
                 refused
             }
@@ -210,5 +210,5 @@ fn pause_for_operator(cx: &mut Context, inputs: &mut Inputs, leader: ServerId, e
         cx.publisher.emit(EventKind::Paused, leader, reason);
         cx.publish_overrides();
     }
-    inputs.overrides_mut().clone_from(&cx.overrides);
+    inputs.overrides.clone_from(&cx.overrides);
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::core::{Evidence, Inputs, Record, RecordedRound};
+use crate::core::{Inputs, Record, RecordedRound};
 use crate::model::{CopyOnWrite, History, PlannedStep};
 
 /// The latest rounds, for replay. Bounded by count (about half an hour) and by size.
@@ -28,19 +28,18 @@ impl RecentRounds {
     pub(crate) fn push(
         &mut self,
         inputs: Inputs,
-        evidence: Arc<Evidence>,
         step: Option<PlannedStep>,
         settings: Option<Arc<str>>,
     ) -> Option<History> {
-        self.size += Self::size_of(&inputs, &evidence, self.ring.back());
-        self.ring.push_back(RecordedRound { record: Arc::new(Record { inputs, step }), settings, evidence });
+        self.size += Self::size_of(&inputs, self.ring.back());
+        self.ring.push_back(RecordedRound { record: Arc::new(Record { inputs, step }), settings });
         let mut reusable = None;
         while self.ring.len() > 1 && (self.ring.len() > Self::ROUNDS_MAX || self.size > Self::SIZE_MAX) {
             let Some(oldest) = self.ring.pop_front() else { break };
-            self.size -= Self::size_of(&oldest.record.inputs, &oldest.evidence, self.ring.front());
+            self.size -= Self::size_of(&oldest.record.inputs, self.ring.front());
             reusable = Arc::try_unwrap(oldest.record)
                 .ok()
-                .map(|mut record| std::mem::take(record.inputs.history_mut()));
+                .map(|mut record| std::mem::take(&mut record.inputs.history));
         }
         reusable
     }
@@ -58,18 +57,22 @@ impl RecentRounds {
     }
 
     /// The size of a round, excluding data shared with the adjacent round.
-    fn size_of(inputs: &Inputs, evidence: &Evidence, adjacent: Option<&RecordedRound>) -> usize {
+    fn size_of(inputs: &Inputs, adjacent: Option<&RecordedRound>) -> usize {
         fn unshared<T>(value: &CopyOnWrite<T>, other: Option<&CopyOnWrite<T>>, len: usize) -> usize {
             if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }
         }
         let servers = inputs.view.configuration.servers().len().max(inputs.known.servers.len());
-        let overrides = inputs.overrides();
-        let tombstones = &inputs.history().tombstones;
+        let overrides = &inputs.overrides;
+        let tombstones = &inputs.history.tombstones;
         let other = adjacent.map(|round| &round.record.inputs);
-        let other_overrides = other.map(|inputs| inputs.overrides());
+        let other_overrides = other.map(|inputs| &inputs.overrides);
         servers
-            + evidence.promoter_memory.encode().map_or(0, |json| json.len() / Self::JSON_BYTES_PER_UNIT)
-            + unshared(tombstones, other.map(|inputs| &inputs.history().tombstones), tombstones.len())
+            + inputs
+                .evidence
+                .promoter_memory
+                .encode()
+                .map_or(0, |json| json.len() / Self::JSON_BYTES_PER_UNIT)
+            + unshared(tombstones, other.map(|inputs| &inputs.history.tombstones), tombstones.len())
             + unshared(&overrides.cordoned, other_overrides.map(|it| &it.cordoned), overrides.cordoned.len())
             + unshared(&overrides.drained, other_overrides.map(|it| &it.drained), overrides.drained.len())
             + unshared(&overrides.windows, other_overrides.map(|it| &it.windows), overrides.windows.len())
@@ -96,7 +99,7 @@ mod tests {
     fn unchanged_overrides_are_counted_once() {
         let (situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX), RecentRounds::default());
         for _ in 0..RecentRounds::ROUNDS_MAX * 2 {
-            records.push(situation.inputs.clone(), Arc::default(), None, None);
+            records.push(situation.inputs.clone(), None, None);
         }
         assert_eq!(
             (records.ring.len(), records.size),
@@ -111,13 +114,13 @@ mod tests {
         for _ in 0..20 {
             let server = "n2".into();
             situation.apply_override(OverrideRequest::Cordon { server, why: String::new() });
-            records.push(situation.inputs.clone(), Arc::default(), None, None);
+            records.push(situation.inputs.clone(), None, None);
             situation.apply_override(OverrideRequest::Uncordon { server: "n2".into() });
         }
         assert_eq!(records.ring.len(), RecentRounds::SIZE_MAX / (Overrides::OVERRIDES_MAX + 1));
-        records.push(Situation::new("n1").inputs, Arc::default(), None, None);
+        records.push(Situation::new("n1").inputs, None, None);
         (0..RecentRounds::ROUNDS_MAX)
-            .for_each(|_| drop(records.push(Situation::new("n1").inputs, Arc::default(), None, None)));
+            .for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
         assert_eq!(records.size, RecentRounds::ROUNDS_MAX, "evicted rounds no longer count");
     }
 
@@ -129,17 +132,17 @@ mod tests {
         let mut inputs = situation.inputs;
         let (at, term, by, why) = (inputs.now, inputs.term, &Actor::REQUESTER, &Reason::Requested);
         let details = Performed { at, term, by, why, index: None, incarnation: None };
-        inputs.memory.removed(&"n3".into(), false, &details);
-        inputs.hand.leaving.insert("n4".into(), at);
+        inputs.history.removed(&"n3".into(), false, &details);
+        inputs.overrides.leaving.insert("n4".into(), at);
         memory.set("key", "x".repeat(RecentRounds::JSON_BYTES_PER_UNIT));
-        let evidence = Evidence { promoter_memory: memory.entries, ..Evidence::default() };
-        assert_eq!(RecentRounds::size_of(&inputs, &evidence, None), 7, "one server, and one of each");
+        inputs.evidence.promoter_memory = memory.entries;
+        assert_eq!(RecentRounds::size_of(&inputs, None), 7, "one server, and one of each");
     }
 
     #[test]
     fn newest_round_is_kept_whatever_its_size() {
         let mut records = RecentRounds { size: RecentRounds::SIZE_MAX, ..RecentRounds::default() };
-        records.push(Situation::new("n1").inputs, Arc::default(), None, None);
+        records.push(Situation::new("n1").inputs, None, None);
         assert!(records.newest_round().is_some());
     }
 }

@@ -75,7 +75,7 @@ impl Submitter {
     ) {
         let (ChangeRequest { permit, by, inputs }, change) = (&request, request.change());
         let known_server = change.demoted_or_removed().and_then(|id| cx.known_server(id));
-        let (now, tombstones) = (cx.now(), cx.run.history().tombstones.clone());
+        let (now, tombstones) = (cx.now(), cx.run.history.tombstones.clone());
         let kind = cx.run.record_outcome(permit, by, outcome, &mut cx.overrides, now);
         if change.demoted_or_removed().is_some() {
             cx.drop_orphaned_overrides(&tombstones);

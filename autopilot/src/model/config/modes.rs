@@ -1,6 +1,10 @@
 //! The modes: choices between sets of rules, which are no field of the configuration.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+
+use super::{Config, HealthPolicy};
 
 /// The modes in effect. Each is chosen with the method of `Builder` that has its name. Otherwise other settings imply it.
 ///
@@ -18,8 +22,7 @@ pub struct Modes {
     pub voter_floor: VoterFloor,
     /// Whether optional leadership transfers are limited to two in 20 minutes. Implied: unless `changes.max` is 0.
     pub transfer_limit: bool,
-    /// Whether each step runs when it is due, ahead of the reconcile interval. Implied: on, but off after any call of
-    /// `Builder::reconcile_interval`, or with an interval other than 10 s.
+    /// Whether each step runs when it is due, ahead of the reconcile interval. On unless it is turned off.
     pub fast_repair: bool,
 }
 
@@ -64,5 +67,30 @@ pub(crate) struct ChosenModes {
 impl ChosenModes {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+/// The modes that the settings imply, where none is chosen.
+impl Config {
+    pub(crate) fn implied_health_rules(&self) -> HealthRules {
+        let reference = HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() };
+        if self.health == reference { HealthRules::Hashicorp } else { HealthRules::Full }
+    }
+
+    pub(crate) fn implied_voter_floor(&self, fallback: Option<VoterFloor>) -> VoterFloor {
+        if self.removal.floor_from_size && self.min_quorum == 0 {
+            VoterFloor::StableSize
+        } else {
+            fallback.filter(|_| self.min_quorum == 0).unwrap_or(VoterFloor::MinQuorum)
+        }
+    }
+
+    /// Returns how long a server may be behind without persisting anything, which is also how long a probe waits:
+    /// [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
+    ///
+    /// Returns `None` if the settings imply [`HealthRules::Hashicorp`], which has no stall detection.
+    #[must_use]
+    pub fn stall_timeout(&self) -> Option<Duration> {
+        (self.implied_health_rules() == HealthRules::Full).then(|| self.probe_timeout())
     }
 }

@@ -12,6 +12,7 @@ use super::message::{Origin, Outcome, Request, Response, encode_response};
 use super::service::{NOT_JOINED, Scope, Service};
 use crate::core::{Peer, Role};
 use crate::driver::observe::watchers::MetricsSubscribers;
+use crate::driver::proposal::Fence;
 use crate::driver::proposals::{check_size, queue_now};
 use crate::driver::queues::Command;
 use crate::driver::requests::replies::{Applied, ApplyReply, ProposalResult};
@@ -100,7 +101,7 @@ impl Receiver {
     fn propose(&self, data: Bytes, extensions: Bytes) -> Result<Started, ProposeError> {
         check_size(data.len() + extensions.len(), self.command_bytes_max)?;
         let (done, result) = oneshot::channel();
-        let client = Client { appended: None, done: ApplyReply::One(done), fence: None };
+        let client = Client { appended: None, done: ApplyReply::One(done), fence: Fence::default() };
         queue_now(&self.commands, Command::Propose { data, extensions, client })?;
         Ok(Started::Proposal(result))
     }
@@ -111,7 +112,7 @@ impl Started {
         match self {
             Self::Ping => Ok(Applied::remote(EntryId::default(), Bytes::new())),
             Self::Proposal(result) => {
-                result.await.unwrap_or(Err(ProposeError::OutcomeUnknown)).map_err(outcome_of)
+                result.await.unwrap_or(Err(ProposeError::ABANDONED)).map_err(outcome_of)
             }
             Self::Service(response) => {
                 response.await.unwrap_or_else(|_| Err(Outcome::unknown("its service dropped the call")))
@@ -133,7 +134,7 @@ pub(super) fn outcome_of(error: ProposeError) -> Outcome {
         ProposeError::Overloaded => Outcome::Overloaded,
         ProposeError::TooLarge { size, limit } => Outcome::TooLarge { size, limit },
         ProposeError::AbortedByRestore => Outcome::AbortedByRestore,
-        error if error.may_be_applied() => Outcome::unknown(error.to_string()),
+        ProposeError::OutcomeUnknown { cause } => Outcome::unknown(cause.into_owned()),
         error => Outcome::declined(error.to_string()),
     }
 }

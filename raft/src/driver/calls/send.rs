@@ -13,6 +13,7 @@ use super::receive::outcome_of;
 use crate::core::Peer;
 use crate::driver::handle::Raft;
 use crate::driver::metrics::{Leadership, Metrics};
+use crate::driver::proposal::{Fence, Proposal};
 use crate::driver::proposals::check_size;
 use crate::driver::queues::Command;
 use crate::driver::requests::replies::Applied;
@@ -82,21 +83,13 @@ impl Raft {
     /// # Panics
     /// Outside a tokio runtime with time enabled.
     #[doc(alias = "forward")]
-    pub async fn propose_to_leader(&self, command: impl Into<Bytes>) -> Result<Applied, ProposeError> {
-        self.propose_to_leader_with(command, Bytes::new()).await
-    }
-
-    /// Like [`Raft::propose_to_leader`], with opaque bytes attached to the command.
-    ///
-    /// # Errors
-    /// As for [`Raft::propose_to_leader`].
-    pub async fn propose_to_leader_with(
-        &self,
-        command: impl Into<Bytes>,
-        extensions: Bytes,
-    ) -> Result<Applied, ProposeError> {
+    pub async fn propose_to_leader(&self, command: impl Into<Proposal>) -> Result<Applied, ProposeError> {
+        let proposal = command.into();
+        if proposal.fence != Fence::default() {
+            return self.propose(proposal).await;
+        }
         self.reject_reentrant_call()?;
-        let data = command.into();
+        let Proposal { data, extensions, .. } = proposal;
         check_size(data.len() + extensions.len(), self.inner.command_bytes_max)?;
         match self.route(&Request::Propose { data, extensions }, &CallOptions::default()).await {
             Ok(Ok(applied)) if !applied.applied_locally => {
@@ -104,8 +97,7 @@ impl Raft {
             }
             Ok(result) => result,
             Err(CallError::OutcomeUnknown { cause }) => {
-                self.inner.outstanding.log_unknown_outcome(cause);
-                Err(ProposeError::OutcomeUnknown)
+                Err(ProposeError::OutcomeUnknown { cause: cause.into() })
             }
             Err(CallError::TooLarge { size, limit }) => Err(ProposeError::TooLarge { size, limit }),
             Err(CallError::Stopped) => Err(ProposeError::Stopped),
@@ -184,7 +176,7 @@ impl Raft {
     /// server with another id or another cluster's id rejects it. The limits are those of [`Raft::call_leader`].
     ///
     /// # Errors
-    /// See [`CallError`]. Release 0.1.5 does not support the call. Dropping the future does not undo it.
+    /// See [`CallError`]. Dropping the future does not undo it.
     ///
     /// # Panics
     /// Outside a tokio runtime with time enabled.
@@ -414,7 +406,7 @@ impl Raft {
             }),
             CallFailure::Unsupported if !was_sent => Failure::Final(CallError::Unsupported {
                 reason: format!(
-                    "{server} takes no calls: it runs release 0.1.4 or earlier, hashicorp/raft, or a transport without them"
+                    "{server} takes no calls: it runs hashicorp/raft, a transport without them, or a release that must be upgraded to 0.1.6 first"
                 ),
             }),
             CallFailure::Rejected(cause) if !was_sent => {

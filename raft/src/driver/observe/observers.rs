@@ -149,7 +149,7 @@ pub enum Observation {
         /// Why, for a log.
         reason: &'static str,
     },
-    /// A read found the log damaged, and the server has [rewritten](crate::Raft::rewrite_log) it.
+    /// A read found the log damaged, and the server has rewritten it.
     LogRepaired {
         /// What was wrong.
         damage: String,

@@ -71,7 +71,7 @@ impl Pending {
     pub(in crate::driver) fn take_for(&mut self, entries: &[Entry]) -> VecDeque<(usize, ApplyReply)> {
         let mut replies = VecDeque::with_capacity(self.0.len().min(entries.len()));
         let (Some(from), Some(through)) = (entries.first(), entries.last()) else { return replies };
-        self.fail_through(from.id.index.previous(), &ProposeError::OutcomeUnknown);
+        self.fail_through(from.id.index.previous(), &ProposeError::unknown("leadership was lost"));
         while let Some((first, mut reply)) = self.pop_through(through.id.index) {
             let position = distance(from.id.index, first.index);
             let committed = entries[position..].iter().take(reply.len());
@@ -120,7 +120,7 @@ mod tests {
         let outcomes: Vec<_> =
             results.into_iter().map(|result| result.map(|applied| applied.id.index.0)).collect();
         assert_eq!(outcomes[..4], [Err(ProposeError::AbortedByRestore), Ok(12), Ok(13), Ok(14)]);
-        assert_eq!(outcomes[4..], vec![Err(ProposeError::OutcomeUnknown); 3]);
+        std::assert_matches!(outcomes[4..], [Err(ProposeError::OutcomeUnknown { .. }), Err(_), Err(_)]);
     }
 
     #[test]

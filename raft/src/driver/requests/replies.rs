@@ -91,7 +91,7 @@ impl Batch {
     /// Creates a batch of `count` commands and the receiver of its results.
     pub(in crate::driver) fn new(count: usize) -> (Self, oneshot::Receiver<Vec<ProposalResult>>) {
         let (done, receiver) = oneshot::channel();
-        let unknown = (0..count).map(|_| Err(ProposeError::OutcomeUnknown)).collect();
+        let unknown = (0..count).map(|_| Err(ProposeError::ABANDONED)).collect();
         (Self { results: Mutex::new(unknown), done: Some(done) }, receiver)
     }
 

@@ -1,11 +1,12 @@
 //! Pending requests to the core, and the mapping from the core's refusals to each request's error type.
 
-use raft_types::{EntryId, LogIndex, Term};
+use raft_types::{EntryId, LogIndex};
 use tokio::sync::oneshot;
 
 use super::replies::ApplyReply;
 use super::restore::{ExternalSnapshot, RestoreReply};
 use crate::core::Refusal;
+use crate::driver::proposal::Fence;
 use crate::driver::reads::LeaseRead;
 use crate::error::{BootstrapError, ChangeError, ProposeError, ReadError, RestoreError, TransferError};
 
@@ -32,7 +33,7 @@ pub(in crate::driver) struct Client {
     pub(in crate::driver) appended: Option<oneshot::Sender<EntryId>>,
     /// Waits until it is applied.
     pub(in crate::driver) done: ApplyReply,
-    pub(in crate::driver) fence: Option<Fence>,
+    pub(in crate::driver) fence: Fence,
 }
 
 impl Client {
@@ -74,7 +75,7 @@ fn propose_error(refusal: &Refusal) -> ProposeError {
         | Refusal::NotReady => ProposeError::Overloaded,
         Refusal::AwaitsChoice => ProposeError::AwaitsChoice,
         Refusal::StorageFailed => ProposeError::Stopped,
-        _ => ProposeError::OutcomeUnknown,
+        _ => ProposeError::unknown("leadership was lost"),
     }
 }
 
@@ -143,6 +144,3 @@ fn restore_error(refusal: &Refusal) -> RestoreError {
         _ => RestoreError::OutcomeUnknown,
     }
 }
-
-/// The only term in which a command may be appended and, if set, the only index of the last restore.
-pub(in crate::driver) type Fence = (Term, Option<LogIndex>);

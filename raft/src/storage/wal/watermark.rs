@@ -95,8 +95,8 @@ pub(super) fn check(fs: &dyn FileSystem, last_segment: &Path, end: Position) -> 
         read => decode(&read.map_err(|error| StorageError::io("read", path.display(), error))?),
     };
     let Some((segment, offset)) = synced.filter(|synced| *synced > end) else { return Ok(()) };
-    let detail = StorageError::short_log_detail(segment, offset);
-    Err(StorageError::Corrupt { path: last_segment.display().to_string(), offset: end.1, detail })
+    let detail = format!("the log ends there, but had been synced up to byte {offset} of segment {segment}");
+    Err(StorageError::ShortLog { path: last_segment.display().to_string(), offset: end.1, detail })
 }
 
 /// Moves the mark beyond any position, so that no later write makes a short log look complete.

@@ -1,9 +1,9 @@
-//! The two messages that [open a connection for calls](wire::calls).
+//! The two messages that [open a connection for calls](codec::calls).
 
 use bytes::{Bytes, BytesMut};
 use raft_types::{ServerId, Term};
 
-use super::super::wire::{
+use super::super::codec::{
     self, Header, Limits, RequestFrame, RequestPreVoteRequest, RequestPreVoteResponse, ResponseBody,
     ResponseFrame, TimeFormat,
 };
@@ -18,7 +18,7 @@ impl Local {
         };
         let to = (!to.as_str().is_empty()).then(|| Bytes::copy_from_slice(to.as_str().as_bytes()));
         let mut header = Header { to, ..self.header.clone() };
-        wire::calls::mark(&mut header);
+        codec::calls::mark(&mut header);
         let request =
             RequestPreVoteRequest { header, term, last_log_index: last.index.0, last_log_term: last.term.0 };
         RequestFrame::RequestPreVote(request).encode(TimeFormat::Legacy, out);
@@ -26,7 +26,7 @@ impl Local {
 
     pub(crate) fn call_acceptance(&self) -> ResponseFrame {
         let mut header = self.header.clone();
-        wire::calls::mark(&mut header);
+        codec::calls::mark(&mut header);
         ResponseFrame::ok(ResponseBody::RequestPreVote(RequestPreVoteResponse {
             header,
             term: 0,
@@ -37,7 +37,7 @@ impl Local {
 
 /// Returns the request if it asks to open a connection for calls.
 pub(crate) fn read_call_opening(frame: &RequestFrame, limits: &Limits) -> Option<InboundRequest> {
-    if !matches!(frame, RequestFrame::RequestPreVote(request) if wire::calls::is_marked(&request.header)) {
+    if !matches!(frame, RequestFrame::RequestPreVote(request) if codec::calls::is_marked(&request.header)) {
         return None;
     }
     read_request(frame.clone(), limits).ok().filter(|inbound| inbound.request == Request::IDENTIFY)
@@ -51,5 +51,7 @@ pub(crate) fn accepts_calls(frame: ResponseFrame) -> Result<bool, InvalidMessage
     if !frame.error.is_empty() {
         return Err(InvalidMessage::PeerError(printable(&frame.error)));
     }
-    Ok(matches!(frame.body, Some(ResponseBody::RequestPreVote(body)) if wire::calls::is_marked(&body.header)))
+    Ok(
+        matches!(frame.body, Some(ResponseBody::RequestPreVote(body)) if codec::calls::is_marked(&body.header)),
+    )
 }

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use raft_types::{ServerId, Term};
 
-use super::super::wire::{Limits, RequestFrame, ResponseFrame, TimeFormat};
+use super::super::codec::{Limits, RequestFrame, ResponseFrame, TimeFormat};
 use super::{
     InboundRequest, Local, printable, read_request, read_response, read_resume_offset, resume_response,
 };

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::Features;
-use crate::transport::wire::{Call, FrameBuffer};
+use crate::transport::codec::{Call, FrameBuffer};
 
 fn peer() -> Peer {
     Peer { id: "n1".into(), address: "10.0.0.1:8300".into() }
@@ -184,7 +184,7 @@ fn both_snapshot_versions_are_decoded() {
         term: 3,
         last_log_index: 10,
         last_log_term: 2,
-        peers: Some(wire::encode_peers(Some(&[Bytes::from_static(b"a:1")]))),
+        peers: Some(codec::encode_peers(Some(&[Bytes::from_static(b"a:1")]))),
         configuration: Some(encode_configuration(&configuration())),
         configuration_index: 5,
         size: 9,
@@ -206,9 +206,9 @@ fn both_snapshot_versions_are_decoded() {
 fn staging_servers_do_not_vote() {
     let staging = |suffrage| {
         let id = Bytes::from_static(b"s");
-        let servers = vec![wire::Server { suffrage, address: id.clone(), id, incarnation: 0 }];
+        let servers = vec![codec::Server { suffrage, address: id.clone(), id, incarnation: 0 }];
         decode_configuration(
-            wire::Configuration { servers: Some(servers), ..wire::Configuration::default() }.encode(),
+            codec::Configuration { servers: Some(servers), ..codec::Configuration::default() }.encode(),
             &Limits::default(),
         )
     };

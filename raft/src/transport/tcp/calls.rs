@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::super::calls::{CallFailure, OutgoingCall};
+use super::super::codec::calls::CallFrame;
+use super::super::codec::{Call, FrameBuffer, Limits};
 use super::super::convert;
-use super::super::wire::calls::CallFrame;
-use super::super::wire::{Call, FrameBuffer, Limits};
 use super::{BUFFER_RETAINED_MAX, CALLS_MAX, Context, RESPONSE_LIMITS, read_response_frame, write_and_flush};
 use crate::core::Peer;
 use crate::transport::SendError;

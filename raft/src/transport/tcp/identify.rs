@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use tokio::time::timeout;
 
+use super::super::codec::{Call, FrameBuffer};
 use super::super::convert;
-use super::super::wire::{Call, FrameBuffer};
 use super::{Context, RESPONSE_LIMITS, read_response_frame, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 use crate::transport::{Incoming, SendError};

@@ -17,9 +17,9 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::super::codec::repeat::PreviousMessage;
+use super::super::codec::{Call, FrameBuffer};
 use super::super::convert::{self, InvalidMessage};
-use super::super::wire::repeat::PreviousMessage;
-use super::super::wire::{Call, FrameBuffer};
 use super::outage::OutageLog;
 use super::repoll::repoll_on_wake;
 use super::server::is_disconnect;

@@ -41,9 +41,9 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
 use self::lane::{Job, Lane, LaneKind, Target};
+use super::codec::{Call, FrameBuffer, Limits, ResponseFrame, TimeFormat, WireError};
 use super::convert::Local;
 use super::layer::{Dialer, ServerAddressProvider, StreamLayer, TcpLayer};
-use super::wire::{Call, FrameBuffer, Limits, ResponseFrame, TimeFormat, WireError};
 use super::{CallHandler, Inbox, Incoming, OutgoingCall, SendError, SnapshotState, Transport};
 use crate::core::{ExpectedPeer, Peer, Request, Sequence};
 

@@ -20,9 +20,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, onesho
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::super::codec::repeat::PreviousMessage;
+use super::super::codec::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
 use super::super::convert::{self, InboundRequest, InvalidMessage};
-use super::super::wire::repeat::PreviousMessage;
-use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
 use super::repoll::repoll_on_wake;
 use super::{CHUNK, CHUNKS_WAITING, Context, TIMEOUT_MAX, TcpOptions, deadline, write_and_flush};
 use crate::core::{ExpectedPeer, Features, Peer, Request, Response, SnapshotMeta};

@@ -15,8 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::super::codec::{Call, FrameBuffer};
 use super::super::convert::{self, InvalidMessage};
-use super::super::wire::{Call, FrameBuffer};
 use super::{
     CHUNK, CHUNKS_WAITING, Context, RESPONSE_LIMITS, TcpOptions, read_response_frame, write_and_flush,
 };

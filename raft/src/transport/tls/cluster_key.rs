@@ -11,8 +11,8 @@ use std::{fmt, io};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use p256::ecdsa::signature::Signer;
 use p256::ecdsa::{DerSignature, SigningKey};
-use raft_types::input::{self, Kind};
-use raft_types::redact;
+use raft_files::Kind;
+use raft_files::redact;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SignatureAlgorithm, date_time_ymd,
@@ -50,8 +50,8 @@ impl ClusterKey {
     pub fn read_all(path: impl AsRef<Path>) -> Result<Vec<Self>, KeyError> {
         let path = path.as_ref();
         let unusable = |problem: String| KeyError::File { path: redact::file(path, "key file"), problem };
-        input::check_private(path).map_err(|error| unusable(error.to_string()))?;
-        let text = input::read_text(path, Kind::Secret).map_err(|error| unusable(error.to_string()))?;
+        raft_files::check_private(path).map_err(|error| unusable(error.to_string()))?;
+        let text = raft_files::read_text(path, Kind::Secret).map_err(|error| unusable(error.to_string()))?;
         let mut keys = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             if !line.trim().is_empty() && !line.trim().starts_with('#') {

@@ -64,7 +64,6 @@ pub struct Keyring {
 }
 
 /// The keys at one moment.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
     identities: Vec<Arc<Identity>>,
@@ -149,15 +148,11 @@ impl Keyring {
     }
 
     /// Creates a keyring that uses plaintext until it gets a key. Its certificates also have these names, for clients.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_keys(names: Vec<String>) -> Self {
+    pub(crate) fn without_keys(names: Vec<String>) -> Self {
         Self { names: names.into(), state: Arc::default() }
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn current(&self) -> Arc<Keys> {
+    pub(crate) fn current(&self) -> Arc<Keys> {
         Arc::clone(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -346,4 +341,16 @@ impl<L: StreamLayer> StreamLayer for KeyLayer<L> {
     fn close(&self) {
         self.inner.close();
     }
+}
+
+/// Returns a keyring that has no keys yet, for a server with these names.
+#[must_use]
+pub fn keyring_without_keys(names: Vec<String>) -> Keyring {
+    Keyring::without_keys(names)
+}
+
+/// Returns the keys in force.
+#[must_use]
+pub fn current_keys(keyring: &Keyring) -> Arc<Keys> {
+    keyring.current()
 }

@@ -4,15 +4,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_types::input::pem::Problem;
-use raft_types::input::{self, Kind};
-use raft_types::redact;
+use raft_files::Kind;
+use raft_files::pem::Problem;
+use raft_files::redact;
 use tokio_rustls::rustls;
 
 use self::rustls::client::danger::HandshakeSignatureValid;
 use self::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use self::rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use self::rustls::pki_types::pem::{self, PemObject};
+use self::rustls::pki_types::pem;
 use self::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use self::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use self::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
@@ -145,7 +145,6 @@ impl MutualTls {
     }
 
     /// Returns a configuration with the same certificate, for a port that clients use too.
-    #[doc(hidden)]
     pub fn for_clients(
         &self,
         roots: Arc<RootCertStore>,
@@ -168,12 +167,10 @@ impl MutualTls {
 /// [`TlsError::Unreadable`], [`TlsError::NoKey`], [`TlsError::EncryptedKey`], [`TlsError::UnsupportedKey`].
 pub fn read_key(path: impl AsRef<Path>) -> Result<PrivateKeyDer<'static>, TlsError> {
     let path = path.as_ref();
-    let none = |cause| TlsError::NoKey { path: path.to_owned(), cause: without_input(cause) };
-    let text = input::pem::key(&read(path, "key file")?).map_err(|problem| match problem {
+    let key = raft_files::pem::key(&read(path, "key file")?).map_err(|problem| match problem {
         Problem::Encrypted => TlsError::EncryptedKey { path: path.to_owned() },
-        problem => none(pem_error(problem)),
+        problem => TlsError::NoKey { path: path.to_owned(), cause: pem_error(problem) },
     })?;
-    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(none)?;
     match crypto_provider().key_provider.load_private_key(key.clone_key()) {
         Ok(_) => Ok(key),
         Err(_) => Err(TlsError::UnsupportedKey { path: path.to_owned() }),
@@ -192,16 +189,6 @@ pub fn read_ca_certificates(path: impl AsRef<Path>) -> Result<RootCertStore, Tls
     Ok(roots)
 }
 
-/// Removes the input that the PEM parser quotes. In a file without line breaks, that is the whole key.
-fn without_input(error: pem::Error) -> pem::Error {
-    match error {
-        pem::Error::MissingSectionEnd { .. } => pem::Error::MissingSectionEnd { end_marker: Vec::new() },
-        pem::Error::IllegalSectionStart { .. } => pem::Error::IllegalSectionStart { line: Vec::new() },
-        pem::Error::Base64Decode(_) => pem::Error::Base64Decode("the file is damaged".to_owned()),
-        error => error,
-    }
-}
-
 fn pem_error(problem: Problem) -> pem::Error {
     match problem {
         Problem::Missing => pem::Error::NoItemsFound,
@@ -217,13 +204,13 @@ fn describe(error: &pem::Error) -> String {
     }
 }
 
-fn read(path: &Path, kind: &str) -> Result<Vec<u8>, TlsError> {
-    let bytes = input::read(path, Kind::Pem)
+fn read(path: &Path, kind: &str) -> Result<String, TlsError> {
+    let text = raft_files::read_text(path, Kind::Pem)
         .map_err(|cause| TlsError::Unreadable { path: redact::file(path, kind), cause })?;
-    if let Some(warning) = input::pem::warning(path, &bytes) {
+    if let Some(warning) = raft_files::pem::warning(path, &text) {
         tracing::warn!("{warning}");
     }
-    Ok(bytes)
+    Ok(text)
 }
 
 /// Reads the certificates from a PEM file of up to 16 MiB. There must be at least one.
@@ -232,10 +219,8 @@ fn read(path: &Path, kind: &str) -> Result<Vec<u8>, TlsError> {
 /// [`TlsError::Unreadable`], [`TlsError::NoCertificate`].
 pub fn read_certificates(path: impl AsRef<Path>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let path = path.as_ref();
-    let none = |cause| TlsError::NoCertificate { path: path.to_owned(), cause: without_input(cause) };
-    let bytes = read(path, "certificate file")?;
-    let text = input::pem::certificates(&bytes).map_err(pem_error).map_err(none)?;
-    CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(none)
+    raft_files::pem::certificates(&read(path, "certificate file")?)
+        .map_err(|problem| TlsError::NoCertificate { path: path.to_owned(), cause: pem_error(problem) })
 }
 
 /// An error loading certificates or keys. Nothing was started; the files need to be fixed. It never holds

@@ -12,11 +12,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use raft::core::SnapshotMeta;
-use raft::storage::SnapshotStore as _;
-use raft::transport::TcpOptions;
-use raft::transport::wire::{
+use raft::internals::wire::{
     Call, FrameBuffer, InstallSnapshotResponse, Limits, ResponseBody, ResponseFrame,
 };
+use raft::storage::SnapshotStore as _;
+use raft::transport::TcpOptions;
 use raft::{ChangeError, Config, EntryId, ProposeError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

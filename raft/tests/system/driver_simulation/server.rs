@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::core::{Entry, Write};
-use raft::storage::{FileLog, LazyLog, LogStore, Recovered, StorageError};
+use raft::internals::LazyLog;
+use raft::storage::{FileLog, LogStore, Recovered, StorageError};
 use raft::testing::{CrashChoice, Kept, Torn};
 use raft::{Digester, Operation, SnapshotWriter, StateMachine};
 use rand::RngExt;

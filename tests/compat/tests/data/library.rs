@@ -7,10 +7,11 @@ use std::time::Duration;
 use autopilot::capacity::{Capacity, CapacityConfig};
 use autopilot::core::{Evidence, Replay};
 use autopilot::ledger::LedgerStateMachine;
+use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
-    ApplicationIntegration, Autopilot, Config, KnownServer, Ledger, LogIndex, Promoter, PromoterExt,
-    RaftApplication, Reason, Server, StablePromoter, StoredLedger, Term,
+    ApplicationIntegration, Autopilot, Config, KnownServer, LogIndex, Promoter, PromoterExt, RaftApplication,
+    Reason, Server, StablePromoter, Term,
 };
 use promoter_plugins::{Policies, Upgrade};
 use raft::History;
@@ -25,13 +26,23 @@ fn ledger_body(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes.splitn(2, |byte| *byte == b'\n').nth(1).expect("a body")).expect("JSON")
 }
 
+/// The body of a released ledger. Up to 0.1.6 it has the promoter's memory and the marks a second time, for older releases.
+fn body_without_copies(bytes: &[u8]) -> Value {
+    let text = String::from_utf8(bytes.to_vec()).expect("text").replace(" (may hold unique writes)", "");
+    let mut body = ledger_body(text.as_bytes());
+    if body["memory"]["promoter"].is_object() {
+        body["memory"]["refused"].as_array_mut().expect("a list").retain(|it| it["server"] != "");
+    }
+    body
+}
+
 #[test]
 fn roster_marks_are_read_whole() {
     // Earlier releases stored none.
     for name in &LIBRARIES[2..] {
         let stored = fs::read(unpack(name).path().join("marked-ledger")).expect("the ledger");
         let encoded = Ledger::decode(&stored).expect("a known format").encode();
-        let (old, new) = (ledger_body(&stored), ledger_body(&encoded));
+        let (old, new) = (body_without_copies(&stored), ledger_body(&encoded));
         assert!(is_subset(&old, &new), "{old}\nbecame\n{new}");
         let marked = &new["memory"]["roster"]["n3"];
         assert!(marked["unique_writes"] == "reported" && marked["is_succeeded"] == true, "{new}");
@@ -48,8 +59,10 @@ async fn take_over(
     promoter: impl Promoter,
 ) -> (FakeCluster, Autopilot) {
     let ledger = fs::read(path).expect("the ledger");
-    let (old, new) =
-        (ledger_body(&ledger), ledger_body(&Ledger::decode(&ledger).expect("a known format").encode()));
+    let (old, new) = (
+        body_without_copies(&ledger),
+        ledger_body(&Ledger::decode(&ledger).expect("a known format").encode()),
+    );
     assert!(is_subset(&old, &new), "{old}\nbecame\n{new}");
     application.set_ledger(Some(StoredLedger { ledger, age: Duration::ZERO, age_min: Duration::ZERO }));
     let members = (1..).zip(versions).map(|(number, version)| {
@@ -148,7 +161,10 @@ fn replicated_ledger_opens() {
             });
             assert_eq!(stored, fs::read(dir.path().join("ledger")).expect("the recorded ledger"));
             let encoded = Ledger::decode(&stored).expect("a known format").encode();
-            assert!(is_subset(&ledger_body(&stored), &ledger_body(&encoded)));
+            // It only repeats the promoter's memory.
+            let mut old = ledger_body(&stored);
+            old["memory"]["refused"] = json!([]);
+            assert!(is_subset(&old, &ledger_body(&encoded)));
         }
     }
 }
@@ -162,10 +178,11 @@ fn evidence_and_reasons_keep_their_meaning() {
         let dir = unpack(name);
         let read = |file| fs::read_to_string(dir.path().join(file)).expect("the file");
         decode_whole::<Vec<Reason>>(&read("reasons.json"));
-        for (record, evidence) in read("rounds.jsonl").lines().map(decode_round) {
-            let differs = |it| Replay::default().decide_with(&record, it, Config::clone, &promoter).differs();
-            let empty = Evidence::default();
-            assert!(!differs(evidence.as_ref()) && differs(Some(&empty)), "{name}: {evidence:?}");
+        for (mut record, _) in read("rounds.jsonl").lines().map(decode_round) {
+            let differs = |it: &_| Replay::default().decide(it, Config::clone, &promoter).differs();
+            assert!(!differs(&record), "{name}: {record:?}");
+            record.inputs.evidence = Evidence::default();
+            assert!(differs(&record), "{name}");
         }
     }
 }

@@ -29,7 +29,6 @@ const SAMPLES: &str = r#"
     autopilot kv put sample 1; autopilot kv export > keys.json
     autopilot snapshot save backup.snap
     openssl x509 -in n1.pem -outform DER -out certificate.der
-    openssl pkey -in n1-key.pem -outform DER -out key.der
     openssl pkcs12 -export -in n1.pem -inkey n1-key.pem -passout pass: -out bundle.p12
 "#;
 
@@ -49,6 +48,9 @@ const MEMBER: &str = "alive";
 /// The watcher reads all its files before it contacts etcd, which is not there.
 const NO_ETCD: &str = "the engine cannot be reached";
 const REPLAYED: &str = "rounds";
+const NOT_TEXT: &str = "not text|not a snapshot";
+/// What each parser says about text that is not meant for it.
+const OTHER_TEXT: &str = "no PEM section|not a snapshot|line 1|:1:|gossip key";
 const UPDATED: &str = "Configuration updated";
 
 /// What the file holds, a valid one, a command with the file as `$1`, and what it prints once it has read the file.
@@ -129,28 +131,27 @@ const FORMS: &[Form] = &[
     ("give <(cat f)", |_| Read),
     ("rm -f pipe; mkfifo pipe; timeout 100 cp f pipe > out 2>&1 & give pipe", |_| Read),
     ("give other", |kind| if kind == Rounds { NotApplicable } else { Refused("is a directory") }),
-    ("gzip < $VALID > f; give f", |kind| if matches!(kind, Backup | Rounds) { Read } else { refused(kind, "gunzip") }),
-    ("tar -cf f $VALID; give f", |kind| refused(kind, "tar archive")),
+    ("gzip < $VALID > f; give f", |kind| if matches!(kind, Backup | Rounds) { Read } else { refused(kind, NOT_TEXT) }),
+    ("tar -cf f $VALID; give f", |kind| refused(kind, "tar archive|not text")),
     ("gunzip < $VALID > f; give f", |kind| only(&[Backup], kind, Read)),
     ("unpack f; tar -czf f --no-recursion x x/{meta.json,state.bin,SHA256SUMS}; give f", |kind| only(&[Backup], kind, Read)),
     ("unpack f; tar -czf f -C x state.bin meta.json SHA256SUMS; give f", |kind| only(&[Backup], kind, Refused("tar -czf"))),
     ("(gzip < /dev/null; gzip < $VALID) > f; give f", |kind| only(&[Backup, Rounds], kind, Read)),
-    ("iconv -f latin1 -t utf-16 $VALID > f; give f", |kind| if matches!(kind, Backup | Rounds) { Refused("UTF-16") } else { Read }),
+    ("iconv -f latin1 -t utf-16 $VALID > f; give f", |kind| if matches!(kind, Backup | Rounds) { Refused(NOT_TEXT) } else { Read }),
     (r"sed '1s/^/\xef\xbb\xbf/; s/$/\r/' $VALID > f; cat f | give -", |kind| if kind == Backup { NotApplicable } else { Read }),
     // Any text can be a token or a password.
-    ("base64 $VALID > f; give f", |kind| if kind == Secret { NotApplicable } else { refused(kind, "base64 -d") }),
-    ("cp certificate.der f; give f", |kind| refused(kind, "openssl x509 -inform DER")),
-    ("cp key.der f; give f", |kind| refused(kind, "openssl pkey -inform DER")),
-    ("cp bundle.p12 f; give f", |kind| refused(kind, "openssl pkcs12")),
-    ("sed 's/^/    /' $VALID > f; give f", |kind| if kind == Backup { NotApplicable } else { Read }),
+    ("base64 $VALID > f; give f", |kind| if kind == Secret { NotApplicable } else { refused(kind, OTHER_TEXT) }),
+    ("cp certificate.der f; give f", |kind| refused(kind, NOT_TEXT)),
+    ("cp bundle.p12 f; give f", |kind| refused(kind, NOT_TEXT)),
+    ("sed 's/^/    /' $VALID > f; give f", |kind| if PEM.contains(&kind) { Refused("indented") } else if kind == Backup { NotApplicable } else { Read }),
     ("echo $(cat $VALID) > f; give f", |kind| only(PEM, kind, Refused("line breaks"))),
     ("give n1-key.pem", |kind| only(&[Certificate, Ca], kind, Refused("swapped"))),
-    ("give n1.pem", |kind| if kind == Key { Refused("swapped") } else { only(&[Text, Backup, Rounds], kind, Refused("in PEM")) }),
-    ("head -c -1 other/ca.pem | cat - $VALID > f; give f", |kind| only(&[Ca], kind, Read)),
-    ("cat certificate.der >> f; give f", |kind| only(PEM, kind, Refused("is not PEM"))),
+    ("give n1.pem", |kind| if kind == Key { Refused("swapped") } else { only(&[Text, Backup, Rounds], kind, Refused(OTHER_TEXT)) }),
+    ("head -c -1 other/ca.pem | cat - $VALID > f; give f", |kind| only(&[Ca], kind, Refused("line of their own"))),
+    ("cat certificate.der >> f; give f", |kind| only(PEM, kind, Refused(NOT_TEXT))),
     ("head -n 3 other/ca.pem >> f; give f", |kind| only(PEM, kind, Refused("truncated"))),
     ("truncate -s 3G f; give f", |kind| Refused(if kind == Backup { "at its end" } else { "larger than" })),
-    ("give /dev/zero", |kind| Refused(if kind == Backup { "not a snapshot" } else { "larger than|binary data" })),
+    ("give /dev/zero", |kind| Refused(if kind == Backup { "not a snapshot" } else { "larger than" })),
 ];
 
 /// Returns the file arguments in the help of a command and its subcommands, each as its command and flag.

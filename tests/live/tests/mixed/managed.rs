@@ -92,7 +92,7 @@ fn managed_servers_work_beside_hashicorp_and_send_it_nothing_unreadable() {
             (
                 Ok(()),
                 Err(ProposeError::NotForwarded(CallError::Unsupported { reason })),
-                Err(ManagedError::NoLeader(CallError::Unsupported { reason: other })),
+                Err(ManagedError::Unsupported { reason: other }),
             ) if reason.contains("hashicorp/raft") && other.contains("hashicorp/raft") => Ok(()),
             results => Err(format!("{results:?}")),
         }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::requests::Change;
 use autopilot::health::ServerStats;
+use autopilot::internals::requests::Change;
 use autopilot::membership::{Configuration, EntryId};
 use autopilot::{
     ClusterError, ClusterView, KnownServer, LogIndex, NodeStatus, Server, ServerAddress, ServerId, Term, Time,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::capacity::Capacity;
-use autopilot::core::requests::{Caller, Request};
+use autopilot::internals::requests::{Caller, Request};
 use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
 use autopilot::plan::{Decision, DryRunPlan};

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use autopilot::capacity::Capacity;
 use autopilot::config::VoterFloor;
-use autopilot::core::requests::{self, Caller, Leader, Permit, Request, RequestSequence, Response};
-use autopilot::core::{
-    Conditions, Evidence, Gathered, Inputs, Mode, Operation, Outcome, Probe, Probing, Published, Purpose,
-    Round, RoundBuffers, Run, Sequence, Trigger,
+use autopilot::core::{Inputs, Mode, Round};
+use autopilot::internals::requests::{self, Caller, Leader, Permit, Request, RequestSequence, Response};
+use autopilot::internals::{
+    Conditions, Gathered, Operation, Outcome, Probe, Probing, Published, Purpose, Run, Sequence, Trigger,
 };
 use autopilot::ledger::Ledger;
 use autopilot::overrides::Actor;
@@ -53,7 +53,7 @@ pub(super) struct Task {
     watches_until: Time,
     /// When a skipped reconciliation would last have stored the ledger.
     skipped_store_at: Option<Time>,
-    observed: Option<Arc<(Inputs, Evidence)>>,
+    observed: Option<Arc<Inputs>>,
     state: Arc<State>,
     plan: Plan,
     capacity: Option<Arc<Capacity>>,
@@ -128,7 +128,7 @@ impl Task {
     pub(super) fn update(&mut self, world: &mut World, trigger: Trigger) {
         if trigger == Trigger::Interval && self.is_idle(world) {
             // Otherwise the gap would look like a pause of the process.
-            self.run.memory.last_state_at = Some(world.engine.now);
+            self.run.history.last_state_at = Some(world.engine.now);
             if self.run.mode(world.engine.now) == Mode::Reconcile {
                 self.run.reconciled(world.engine.now);
                 self.skipped_store_at = world.engine.commits().then_some(world.engine.now);
@@ -180,7 +180,7 @@ impl Task {
     fn with_latest<T>(&mut self, world: &World, decide: impl FnOnce(&mut Run, Published<'_>) -> T) -> T {
         let conditions = Conditions::default();
         let latest = Published::new(world.engine.now, &self.state, &self.plan, &self.overrides, &conditions);
-        decide(&mut self.run, latest.with_round(self.observed.as_deref().map(|it| (&it.0, &it.1))))
+        decide(&mut self.run, latest.with_round(self.observed.as_deref()))
     }
 
     pub(super) fn request(
@@ -196,12 +196,10 @@ impl Task {
         let mut outcome = Outcome::Done;
         loop {
             let Self { run, overrides, observed, state, plan, .. } = self;
-            let (inputs, evidence) = &*observed.clone().expect("a task starts with a round");
+            let inputs = &*observed.clone().expect("a task starts with a round");
             let (now, conditions) = (world.engine.now, &Conditions::default());
-            let operation = sequence.next(
-                &mut Leader { now, run, overrides, conditions, inputs, evidence, state, plan },
-                outcome,
-            );
+            let operation =
+                sequence.next(&mut Leader { now, run, overrides, conditions, inputs, state, plan }, outcome);
             outcome = match operation.filter(|_| self.leads(world)) {
                 None => {
                     self.wake();
@@ -212,7 +210,7 @@ impl Task {
                     Outcome::Done
                 }
                 Some(Operation::Ask(question)) => {
-                    Outcome::Advised(question.ask(inputs, evidence, &self.state, Some(&*world.promoter)))
+                    Outcome::Advised(question.ask(inputs, &self.state, Some(&*world.promoter)))
                 }
                 Some(Operation::Probe(purpose)) => Outcome::Probed(self.probe(world, purpose)),
                 Some(Operation::Perform(permit)) => self
@@ -229,8 +227,8 @@ impl Task {
     }
 
     pub(super) fn dry_run(mut self, world: &World) -> Option<DryRunPlan> {
-        let (inputs, evidence) = self.gather(world, Mode::Reconcile);
-        self.has_read_ledger.then(|| DryRunPlan::decide(&inputs, &evidence, &*world.promoter))
+        let inputs = self.gather(world, Mode::Reconcile);
+        self.has_read_ledger.then(|| DryRunPlan::compute(&inputs, &*world.promoter))
     }
 
     pub(super) fn capacity(&self) -> Option<(Arc<Capacity>, Arc<State>)> {
@@ -246,7 +244,7 @@ impl Task {
     }
 
     pub(super) fn report(&self) -> Report {
-        let kept_out = self.run.memory.tombstones.values().filter(|it| !it.is_reversible());
+        let kept_out = self.run.history.tombstones.values().filter(|it| !it.is_reversible());
         Report {
             findings: self.run.findings().to_vec(),
             ledger: self
@@ -255,7 +253,7 @@ impl Task {
         }
     }
 
-    fn gather(&mut self, world: &World, mode: Mode) -> (Inputs, Evidence) {
+    fn gather(&mut self, world: &World, mode: Mode) -> Inputs {
         let now = world.engine.now;
         self.overrides.expire(now);
         self.run.record_responses(now, Some(Some(world.config.clone())), Ok(world.engine.known_servers()));
@@ -268,32 +266,28 @@ impl Task {
             capabilities: Capabilities { atomic: true, ..Capabilities::default() },
             fetched: None,
             witnesses: BTreeMap::new(),
-            hand: self.overrides.clone(),
+            overrides: self.overrides.clone(),
             reconciliation_enabled: true,
         };
-        let (mut inputs, mut evidence) = self.run.observe(now, mode, gathered);
+        let mut inputs = self.run.observe(now, mode, gathered);
         if !self.has_read_ledger && now >= world.ledger_readable_at.max(world.engine.caught_up_at()) {
             self.has_read_ledger = true;
             if let Some((ledger, at)) = &world.ledger
-                && self
-                    .run
-                    .import(ledger, now.since(*at)..=now.since(*at), &mut inputs, &mut evidence)
-                    .is_ok()
+                && self.run.import(ledger, now.since(*at)..=now.since(*at), &mut inputs).is_ok()
             {
-                self.overrides.clone_from(inputs.overrides());
+                self.overrides.clone_from(&inputs.overrides);
             }
         }
-        inputs.orders_unread = (!self.has_read_ledger).then(|| "it is slow".to_owned());
-        (inputs, evidence)
+        inputs.overrides_load_error = (!self.has_read_ledger).then(|| "it is slow".to_owned());
+        inputs
     }
 
     fn round(&mut self, world: &World, mode: Mode, prepare: fn(&mut Inputs)) {
-        let (mut inputs, evidence) = self.gather(world, mode);
+        let mut inputs = self.gather(world, mode);
         prepare(&mut inputs);
-        let mut round = Round::decide(&inputs, &evidence, &*world.promoter, &mut RoundBuffers::default());
+        let mut round = Round::decide(&inputs, &*world.promoter);
         let required = world.promoter.requirements();
-        let (capacity, returned) =
-            self.run.conclude((&inputs, &evidence), &mut round, &required, &mut self.overrides);
+        let (capacity, returned) = self.run.conclude(&inputs, &mut round, &required, &mut self.overrides);
         self.capacity = capacity.map(Arc::new);
         self.watches_until = round.next_wake.unwrap_or(Time::NEVER);
         self.rests_until = match (mode, &round.plan.step) {
@@ -304,7 +298,7 @@ impl Task {
             self.wake();
         }
         (self.state, self.plan) = (Arc::new(round.state), round.plan);
-        self.observed = Some(Arc::new((inputs, evidence)));
+        self.observed = Some(Arc::new(inputs));
     }
 
     fn probe(&mut self, World { engine, .. }: &mut World, purpose: Purpose) -> Probe {

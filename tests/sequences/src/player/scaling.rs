@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use autopilot::ServerId;
 use autopilot::capacity::{Capacity, Machine};
-use autopilot::core::requests::Request;
 use autopilot::health::MemberReport;
+use autopilot::internals::requests::Request;
 
 use super::{LEDGER_DELAY, Player, SETTLED, Script, seconds};
 use crate::cluster::{Cluster, NAMES, Statements, number};

@@ -1,12 +1,11 @@
 //! The route through a follower: makes requests with the methods of `ManagedRaft`, and translates their results for the
 //! judge.
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
 
-use autopilot::core::requests::{Request, Response};
 use autopilot::error::ManagedError;
+use autopilot::internals::requests::{Request, Response};
 use autopilot::membership::AddServerOutcome;
 use autopilot::overrides::StopResponse;
 use autopilot::{ClusterError, ManagedRaft, Server, ServerId, State};
@@ -65,7 +64,11 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
             let reason = format!("{error:?}");
             match error {
                 // The judge would accept these from a route that never works.
-                ManagedError::NoLeader(_) | ManagedError::OutcomeUnknown { .. }
+                ManagedError::NoLeader { .. }
+                | ManagedError::Rejected { .. }
+                | ManagedError::Unsupported { .. }
+                | ManagedError::Stopped
+                | ManagedError::OutcomeUnknown { .. }
                     if self.leading().is_some() =>
                 {
                     panic!("the call has not reached the leader: {reason}")
@@ -164,9 +167,9 @@ impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
     }
 }
 
-/// Drops the details, because they hold the promoter's memory, which is not sent.
+/// Drops the promoter's memory, which is not sent.
 fn public_part(state: &State) -> State {
-    State { details: BTreeMap::new(), ..state.clone() }
+    serde_json::from_value(serde_json::json!(state)).expect("a state")
 }
 
 /// The judge reads only the server and the verdict.

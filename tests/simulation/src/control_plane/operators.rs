@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::requests::Response;
+use autopilot::internals::requests::Response;
 use autopilot::ledger::Ledger;
 use autopilot::overrides::OverrideRequest;
 use autopilot::{LogIndex, ServerId, Term};

@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::core::{SnapshotMeta, Write};
-use raft::repair::Remains;
+use raft::internals::repair::Remains;
+use raft::internals::{Scrubber, StoredFile, StoredKind};
 use raft::storage::{
-    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogReader, LogStore, Recovered, Scrubber,
-    SnapshotStore, StorageError, StoredFile, StoredKind,
+    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogReader, LogStore, Recovered,
+    SnapshotStore, StorageError,
 };
 use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 use raft::{EntryId, ServerId};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use autopilot::core::requests::Request;
+use autopilot::internals::requests::Request;
 use autopilot::{NodeStatus, ServerId};
 use raft::core::Peer;
 
@@ -18,7 +18,7 @@ impl World {
         let configuration = self.servers[node].core.as_ref().filter(|core| core.is_ready())?.configuration();
         let task = self.fleet.tasks.get_mut(&node)?;
         let called = task.loop_state.next_calls(configuration, &task.overrides, task.state.at);
-        let (tombstones, operators) = (&task.loop_state.memory.tombstones, &self.fleet.operators);
+        let (tombstones, operators) = (&task.loop_state.history.tombstones, &self.fleet.operators);
         let request = |candidate: usize| {
             let Peer { id, address } = self.servers[candidate].peer.clone();
             let server = known.iter().find(|it| it.id == id && it.node_status == NodeStatus::Alive);

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use autopilot::core::requests::Change;
-use autopilot::core::{
-    self as library, Conditions, Gathered, Mode, Operation, Published, Purpose, RoundBuffers, Run, Sequence,
-    Trigger, expected,
-};
+use autopilot::core::Mode;
 use autopilot::core::{Inputs, Round};
 use autopilot::health::ServerStats;
+use autopilot::internals::requests::Change;
+use autopilot::internals::{
+    Conditions, Gathered, Operation, Published, Purpose, Run, Sequence, Trigger, expected,
+};
 use autopilot::overrides::Actor;
 use autopilot::plan::{Plan, PlannedStep, Verdict};
 use autopilot::{Capabilities, ClusterError, Overrides, Reason, ServerId, State, Step};
@@ -194,11 +194,16 @@ impl World {
         task.operations = Some(Mutant::with_enabled(self.options.mutant, || {
             Sequence::update(&mut task.loop_state, trigger, latest)
         }));
-        self.continue_update(node, task_id, &library::Outcome::Done);
+        self.continue_update(node, task_id, &autopilot::internals::Outcome::Done);
     }
 
     /// Carries out the next operation of the update in progress.
-    pub(super) fn continue_update(&mut self, node: usize, task_id: u64, outcome: &library::Outcome) {
+    pub(super) fn continue_update(
+        &mut self,
+        node: usize,
+        task_id: u64,
+        outcome: &autopilot::internals::Outcome,
+    ) {
         let local = self.servers[node].clock.local(self.now);
         let exists = self.has_task(node, task_id);
         let Some(task) = self.fleet.tasks.get_mut(&node).filter(|_| exists) else { return };
@@ -206,7 +211,7 @@ impl World {
         let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
         // The gate lets only a user's own driver omit the probes, and that passes no round.
         let inputs = task.inputs.as_ref().filter(|_| self.options.autopilot.iter().all(|it| it.probes));
-        let latest = latest.with_round(inputs.map(|it| (it, &task.checks.observations.evidence)));
+        let latest = latest.with_round(inputs);
         let next = |sequence: &mut Sequence| sequence.next(&mut task.loop_state, latest, outcome);
         let Some(operation) =
             Mutant::with_enabled(self.options.mutant, || task.operations.as_mut().and_then(next))
@@ -244,11 +249,17 @@ impl World {
             Operation::Notify | Operation::FinishJointChange => {}
             other => panic!("the simulator does not support {other:?}"),
         }
-        self.continue_update(node, task_id, &library::Outcome::Done);
+        self.continue_update(node, task_id, &autopilot::internals::Outcome::Done);
     }
 
     /// Continues the update in a later event, because the Raft core may be handling an input right now.
-    fn continue_after(&mut self, after: Duration, node: usize, task_id: u64, outcome: library::Outcome) {
+    fn continue_after(
+        &mut self,
+        after: Duration,
+        node: usize,
+        task_id: u64,
+        outcome: autopilot::internals::Outcome,
+    ) {
         self.schedule_control(after, ControlEvent::Continue { node, task_id, outcome: Box::new(outcome) });
     }
 
@@ -259,7 +270,11 @@ impl World {
         };
         let at = self.servers[node].clock.local(self.now);
         let Some(view) = self.view(node) else {
-            return self.continue_update(node, task_id, &library::Outcome::Failed(Reason::NoState));
+            return self.continue_update(
+                node,
+                task_id,
+                &autopilot::internals::Outcome::Failed(Reason::NoState),
+            );
         };
         let (config, known) = (self.application_config(node), self.known_servers(node));
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
@@ -288,7 +303,7 @@ impl World {
         task.storage_alarms.observe(at, &view, Vec::new());
         let overrides = task.overrides.clone();
         let loads_ledger = !task.ledger_loaded;
-        let (mut inputs, mut evidence) = Mutant::with_enabled(mutant, || {
+        let mut inputs = Mutant::with_enabled(mutant, || {
             task.loop_state.record_responses(at, Some(config), known);
             task.loop_state.reported(latencies, reports);
             let capabilities = CAPABILITIES;
@@ -297,31 +312,29 @@ impl World {
                 capabilities,
                 fetched,
                 witnesses,
-                hand: overrides,
+                overrides,
                 reconciliation_enabled: enabled,
             };
             task.loop_state.observe(at, mode, gathered)
         });
         if loads_ledger {
-            self.import_ledger(node, &mut inputs, &mut evidence);
+            self.import_ledger(node, &mut inputs);
         }
-        let round = Mutant::with_enabled(mutant, || {
-            Round::decide(&inputs, &evidence, &*promoter, &mut RoundBuffers::default())
-        });
+        let round = Mutant::with_enabled(mutant, || Round::decide(&inputs, &*promoter));
         let task = self.fleet.tasks.get_mut(&node)?;
-        task.checks.observations.evidence = evidence;
+        task.checks.observations.evidence.clone_from(&inputs.evidence);
         let task_id = task.id;
         if task.rounds == 0
             && local < task.first_round_deadline
             && !task.loop_state.is_first_round_complete(&inputs.view, &round.state, true)
         {
             // Keep the health history for the next attempt.
-            task.loop_state.memory = inputs.memory;
+            task.loop_state.history = inputs.history;
             self.schedule_control(Run::FIRST_ROUND_PAUSE, ControlEvent::FirstRound { node, task_id });
             return None;
         }
         task.rounds += 1;
-        let given = (&inputs, &task.checks.observations.evidence);
+        let given = &inputs;
         let (_, returned) = Mutant::with_enabled(mutant, || {
             task.loop_state.conclude(given, &mut round.clone(), &promoter.requirements(), &mut task.overrides)
         });
@@ -349,7 +362,7 @@ impl World {
         let Some(round) = self.run_round(node, results) else { return };
         self.hash = hash_number(self.hash, round.state.failure_tolerance as u64);
         let Some(planned) = round.plan.step else {
-            return self.continue_update(node, task_id, &library::Outcome::Done);
+            return self.continue_update(node, task_id, &autopilot::internals::Outcome::Done);
         };
         self.trace(|| format!("{} decides: {}: {}", self.servers[node].id(), planned.step, planned.reason));
         let is_probed = Purpose::Step(planned.step.clone()).needs_probe(&round.state);
@@ -357,7 +370,7 @@ impl World {
             node,
             task_id,
             (!is_probed).then_some(&planned.step),
-            library::Outcome::Done,
+            autopilot::internals::Outcome::Done,
         );
     }
 
@@ -367,7 +380,7 @@ impl World {
         node: usize,
         task_id: u64,
         step: Option<&Step>,
-        outcome: library::Outcome,
+        outcome: autopilot::internals::Outcome,
     ) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
@@ -400,9 +413,7 @@ impl World {
         verdict = verdict.and_then(|()| limits::check_round(checks, inputs, round));
         if task.rounds.is_multiple_of(4) || round.plan.step.is_some() {
             verdict = verdict.and_then(|()| {
-                Mutant::with_enabled(mutant, || {
-                    decision::check_determinism(inputs, &checks.observations.evidence, round, &*promoter)
-                })
+                Mutant::with_enabled(mutant, || decision::check_determinism(inputs, round, &*promoter))
             });
         }
         if task.rounds % 16 == 5 {
@@ -420,7 +431,7 @@ impl World {
             .filter(|builtin| builtin.upgrades().is_none_or(|upgrade| upgrade.target_version.is_none()));
         if let (Some(planned), Some(builtin)) = (&round.plan.step, builtin) {
             let state = &round.state;
-            let overrides = inputs.overrides();
+            let overrides = &inputs.overrides;
             let min_quorum = settings.config.min_quorum;
             let view = PolicyView { policies: &builtin.policies, state, overrides, min_quorum };
             verdict =

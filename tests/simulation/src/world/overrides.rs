@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::core::Inputs;
-use autopilot::core::requests::Request;
 use autopilot::health::Witnesses;
+use autopilot::internals::requests::Request;
 use autopilot::overrides::OverrideRequest;
 use autopilot::{Config, NodeStatus, Overrides, ServerId, Step};
 use raft::Time;
@@ -280,12 +280,7 @@ impl World {
     }
 
     /// Imports the previous leader's ledger into a new task and the inputs of its first round.
-    pub(super) fn import_ledger(
-        &mut self,
-        node: usize,
-        inputs: &mut Inputs,
-        evidence: &mut autopilot::core::Evidence,
-    ) {
+    pub(super) fn import_ledger(&mut self, node: usize, inputs: &mut Inputs) {
         let mutant = self.options.mutant;
         let stores_ledgers = self.options.autopilot.as_ref().is_some_and(|settings| settings.stores_ledgers);
         let ledger = if stores_ledgers { self.stored_ledger(node) } else { None };
@@ -293,10 +288,10 @@ impl World {
         task.ledger_loaded = true;
         let Some((stored, age)) = ledger else { return };
         let can_trust_history = guarantees::can_trust_history(&stored, inputs, age);
-        let import = || task.loop_state.import(&stored.ledger, age..=age, inputs, evidence);
+        let import = || task.loop_state.import(&stored.ledger, age..=age, inputs);
         let counter = match Mutant::with_enabled(mutant, import) {
             Ok(refused) => {
-                task.overrides = inputs.overrides().clone();
+                task.overrides = inputs.overrides.clone();
                 refused.map_or("ledgers: imported", |_| "ledgers: imported without history")
             }
             Err(_) => "ledgers: refused",

@@ -1,7 +1,7 @@
 //! Runs autopilot's probes: the periodic ones, and those that confirm that a step, a stop or a requested removal is
 //! safe.
 
-use autopilot::core::{Outcome, Probing, Purpose, requests};
+use autopilot::internals::{Outcome, Probing, Purpose, requests};
 use raft::Time;
 use raft::core::Input;
 

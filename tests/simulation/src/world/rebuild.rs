@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft::core::Input;
-use raft::repair::{RebuildPlan, RebuildStep};
+use raft::internals::repair::{RebuildPlan, RebuildStep};
 
 use super::{Event, Repair, World};
 use crate::check::liveness;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft::ServerId;
-use raft::repair::{Rejoin, RejoinAttempts, RejoinStep};
+use raft::internals::repair::{Rejoin, RejoinAttempts, RejoinStep};
 use raft::storage::StorageError;
 
 use super::{Event, Repair, World};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft::digest::{Digest, Verdict};
-use raft::repair::{self, Builds, Comparison, Effect, MemberCondition, View};
+use raft::internals::repair::{self, Builds, Comparison, Effect, MemberCondition, View};
 use raft::storage::Recovered;
 use raft::{Role, ServerId};
 use rand::RngExt;

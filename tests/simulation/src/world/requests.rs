@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use autopilot::core::expected;
-use autopilot::core::requests::{
+use autopilot::error::AddServerError;
+use autopilot::internals::expected;
+use autopilot::internals::requests::{
     Caller, Change, Leader, Operation, Outcome, Permit, Request, RequestSequence, Response,
 };
-use autopilot::error::AddServerError;
 use autopilot::overrides::{Actor, LeaveResponse};
 use autopilot::{ClusterError, EventKind, ServerId};
 
@@ -77,7 +77,6 @@ impl World {
             overrides: &mut task.overrides,
             conditions: &task.storage_alarms,
             inputs: task.inputs.as_ref()?,
-            evidence: &task.checks.observations.evidence,
             state: &task.state,
             plan: &task.plan,
         };
@@ -92,9 +91,7 @@ impl World {
             Operation::Ask(question) => {
                 let (inputs, promoter) =
                     (task.inputs.as_ref()?, self.options.autopilot.as_ref()?.policy.promoter());
-                let ask = || {
-                    question.ask(inputs, &task.checks.observations.evidence, &task.state, Some(&*promoter))
-                };
+                let ask = || question.ask(inputs, &task.state, Some(&*promoter));
                 return Some(Outcome::Advised(Mutant::with_enabled(self.options.mutant, ask)));
             }
             Operation::Probe(purpose) => return (!self.begin_probe(node, purpose)).then_some(Outcome::Done),

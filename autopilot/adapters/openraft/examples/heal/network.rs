@@ -14,11 +14,6 @@ use super::store::{Store, Types};
 
 pub(crate) type Raft = openraft10::Raft<Types, Store>;
 type RpcResult<T> = Result<T, RPCError<Types>>;
-/// The response in the alpha, and in the stable releases.
-#[cfg(feature = "v0-10")]
-type AppendResponse = rpc::AppendEntriesResponse<Types>;
-#[cfg(not(feature = "v0-10"))]
-type AppendResponse = rpc::AppendResult<Types>;
 
 pub(crate) type Registry = Arc<Mutex<BTreeMap<u64, Raft>>>;
 
@@ -63,7 +58,7 @@ impl RaftNetworkV2<Types> for Network {
         &mut self,
         request: rpc::AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> RpcResult<AppendResponse> {
+    ) -> RpcResult<rpc::AppendResult<Types>> {
         Ok(self.peer()?.append_entries(request).await.map_err(Unreachable::from_string)?)
     }
 

@@ -202,8 +202,6 @@ async fn only_responding_member_counts_as_installing_snapshot() {
     assert_eq!(view.installing, ["3".into()].into());
     let hung = &view.stats[&"1".into()];
     assert!(hung.last_index < view.last.index, "a member whose disk hangs stores nothing");
-    // Only in the alpha does the response to a heartbeat wait for earlier appends.
-    let is_silent = hung.last_contact.unwrap() > SNAPSHOT_TRANSFER_TIME / 4;
-    assert_eq!(is_silent, cfg!(feature = "v0-10"));
+    assert!(hung.last_contact.unwrap() <= SNAPSHOT_TRANSFER_TIME / 4, "it still responds to heartbeats");
     wait_until(&**adapter, |view| view.installing.is_empty()).await;
 }

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use autopilot::input::Kind;
-use autopilot::redact;
 use autopilot_operator::api::autopilot::{AutopilotState, Preview};
 use autopilot_operator::{Names, ServerName, duration};
 use clap::Args;
+use raft_files::Kind;
+use raft_files::redact;
 use serde_json::{Map, Value, json};
 
 use crate::cli::client::{Client, Method, Request};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use autopilot_operator::Names;
 use autopilot_operator::api::autopilot::Event;
-use autopilot_operator::clock::date_of_unix_ms;
+use autopilot_operator::internals::date_of_unix_ms;
 use clap::Args;
 use serde_json::Value;
 

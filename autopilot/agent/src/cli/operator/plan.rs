@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use autopilot::input::{self, Kind};
 use autopilot::plan::ApplyReport;
 use autopilot_operator::api::autopilot::Explained;
 use autopilot_operator::api::capacity::PlanWithCapacity;
+use raft_files::Kind;
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::names;
@@ -60,7 +60,7 @@ pub(super) fn lines(text: &str) -> String {
 pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Put, "/operator/autopilot/plan")
         .parameter("by", Some(by).filter(|by| !by.is_empty()))
-        .body(input::read_text(file, Kind::Plan).map_err(|error| CommandError::input(file, error))?);
+        .body(raft_files::read_text(file, Kind::Plan).map_err(|error| CommandError::input(file, error))?);
     let body = client.fetch(&request)?;
     let report: ApplyReport = client.decode(&request, &body)?;
     let code = if report.stopped.is_some() { 2 } else { 0 };

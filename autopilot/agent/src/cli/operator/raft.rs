@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use autopilot_node::address::{Address, RAFT_PORT};
+use autopilot_node::internals::address::{Address, RAFT_PORT};
 use autopilot_operator::api::autopilot::Health;
 use autopilot_operator::api::{Member, RaftConfiguration, RaftServer};
 use clap::{Args, Subcommand};

@@ -6,14 +6,14 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use autopilot::core::{Evidence, Record, Replay, ReplayedRound};
-use autopilot::input::{self, format};
+use autopilot::core::{Record, Replay, ReplayedRound};
+
 use autopilot::{Config, Time};
 use autopilot_node::config::PromoterKind;
 use autopilot_operator::api::Member;
 use autopilot_operator::api::autopilot::RoundsPart;
-use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
 use autopilot_operator::duration;
+use autopilot_operator::internals::{date_of_unix_ms, unix_ms};
 use autopilot_operator::settings::{AutopilotSettings, ByRules, Policy, Rules};
 use clap::Args;
 use flate2::read::MultiGzDecoder;
@@ -175,7 +175,7 @@ struct RecordStream {
 
 impl RecordStream {
     fn open(file: &Path) -> Result<Self, CommandError> {
-        let bytes = input::open(file).map_err(|error| CommandError::input(file, error))?;
+        let bytes = raft_files::open(file).map_err(|error| CommandError::input(file, error))?;
         Ok(Self { name: source_name(file), bytes })
     }
 
@@ -218,17 +218,11 @@ impl RecordStream {
 /// Splits plain or gzipped text into lines of a limited length.
 fn text_lines(mut bytes: Box<dyn Read>) -> io::Result<Box<dyn Iterator<Item = io::Result<String>>>> {
     let mut head = Vec::new();
-    bytes.by_ref().take(format::HEAD_BYTES).read_to_end(&mut head)?;
+    bytes.by_ref().take(2).read_to_end(&mut head)?;
     bytes = Box::new(Cursor::new(head.clone()).chain(bytes));
-    if head.starts_with(&format::GZIP) {
+    if head == [0x1f, 0x8b] {
         // Files that were joined with `cat` are several gzip members.
         bytes = Box::new(MultiGzDecoder::new(bytes));
-    } else {
-        format::reject_binary(&head)?;
-        let utf16 = "it is UTF-16; convert it with: iconv -f UTF-16 -t UTF-8 FILE > NEW_FILE";
-        if let Some(description) = format::utf16(&head).map(|_| utf16).or(format::describe_text(&head)) {
-            return Err(io::Error::other(description));
-        }
     }
     let mut reader = BufReader::new(bytes);
     Ok(Box::new(std::iter::from_fn(move || {
@@ -238,7 +232,7 @@ fn text_lines(mut bytes: Box<dyn Read>) -> io::Result<Box<dyn Iterator<Item = io
             Ok(length) if length as u64 > LINE_BYTES_MAX => {
                 Err(io::Error::other(format!("it is larger than {} MiB", LINE_BYTES_MAX >> 20)))
             }
-            result => result.and_then(|_| format::reject_binary(&line)).and_then(|()| format::decode(line)),
+            result => result.and_then(|_| raft_files::decode(&line)),
         })
     })))
 }
@@ -252,8 +246,6 @@ struct RoundMetadata {
     /// The defaults, if absent.
     #[serde(default)]
     rules: Rules,
-    #[serde(default)]
-    evidence: Option<Evidence>,
 }
 
 /// Fetches the rounds since the given time from all servers, with a warning for each server that fails.
@@ -346,7 +338,7 @@ fn replay_rounds(
             continue;
         }
         let invalid = |error: serde_json::Error| input_error(location.clone(), error.into());
-        let RoundMetadata { unix_ms, rules, evidence } = serde_json::from_str(&line).map_err(invalid)?;
+        let RoundMetadata { unix_ms, rules } = serde_json::from_str(&line).map_err(invalid)?;
         if unix_ms.is_some_and(|at| at < since_unix_ms) {
             continue;
         }
@@ -356,7 +348,7 @@ fn replay_rounds(
         let record: Record = serde_json::from_str(&line).map_err(invalid)?;
         let config = record.inputs.config.as_ref().map(|config| settings.config(config)).transpose()?;
         let config = |_: &Config| config.expect("only called for a round with a recorded configuration");
-        rounds.push(replay.decide_with(&record, evidence.as_ref(), config, settings.policy(rules)?));
+        rounds.push(replay.decide(&record, config, settings.policy(rules)?));
         dates.push(unix_ms);
     }
     Ok((rounds, dates))

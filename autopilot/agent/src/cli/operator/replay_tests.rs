@@ -5,7 +5,7 @@ use std::io::Write as _;
 use autopilot::StablePromoter;
 use autopilot::core::Round;
 use autopilot::testing::Situation;
-use autopilot_node::testing::support::unused_address;
+use autopilot_node::internals::support::unused_address;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
@@ -21,7 +21,7 @@ fn failed_voter() -> Situation {
 #[test]
 fn replay_reports_rounds_that_differ() {
     let inputs = failed_voter().inputs;
-    let step = Round::run(&inputs, &StablePromoter).plan.step;
+    let step = Round::decide(&inputs, &StablePromoter).plan.step;
     assert!(step.is_some());
     let file = std::env::temp_dir().join(format!("autopilot-records-{}.jsonl", std::process::id()));
     let line = serde_json::to_string(&Record { inputs, step }).expect("valid JSON");
@@ -58,8 +58,10 @@ fn replay_uses_recorded_policy_by_default() {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     for rules in [r#"{"RedundancyZoneTag":"zone"}"#, "{}"] {
         let promoter = serde_json::from_str::<Rules>(rules).expect("valid rules").promoter();
-        let record =
-            Record { inputs: builder.inputs.clone(), step: Round::run(&builder.inputs, &promoter).plan.step };
+        let record = Record {
+            inputs: builder.inputs.clone(),
+            step: Round::decide(&builder.inputs, &promoter).plan.step,
+        };
         assert_eq!(
             record.step.is_some(),
             rules == "{}",
@@ -88,12 +90,12 @@ fn consecutive_rounds(mut builder: Situation, rounds: u64, from_unix_ms: u64) ->
     let start = builder.inputs.now;
     for round in 0..rounds {
         builder.inputs.now = start + Duration::from_secs(2 * round);
-        let result = Round::run(&builder.inputs, &StablePromoter);
+        let result = Round::decide(&builder.inputs, &StablePromoter);
         let record = Record { inputs: builder.inputs.clone(), step: result.plan.step };
         let record = serde_json::to_string(&record).expect("valid JSON");
         let unix_ms = from_unix_ms + 2_000 * round;
         let _ = writeln!(lines, "{{\"unix_ms\":{unix_ms},{}", &record[1..]);
-        builder.inputs.memory = result.memory;
+        builder.inputs.history = result.history;
     }
     lines
 }

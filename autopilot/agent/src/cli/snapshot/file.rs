@@ -3,7 +3,8 @@
 use std::io::{self, Read, Write};
 
 use autopilot_node::Application;
-use autopilot_node::backup::{ArchiveError, Meta, unpack};
+use autopilot_node::backup::{ArchiveError, Meta};
+use autopilot_node::internals::unpack;
 
 use crate::cli::progress::Progress;
 use crate::kv::backup::{Contents, Usage, count};

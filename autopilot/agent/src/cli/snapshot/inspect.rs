@@ -5,7 +5,6 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use autopilot::input;
 use autopilot_node::Application;
 use autopilot_node::backup::Meta;
 use clap::Args;
@@ -38,7 +37,7 @@ pub(crate) struct InspectArgs {
 }
 
 pub(super) fn run(args: &InspectArgs) -> Result<Outcome, CommandError> {
-    let file = input::open(&args.file).map_err(|error| CommandError::input(&args.file, error))?;
+    let file = raft_files::open(&args.file).map_err(|error| CommandError::input(&args.file, error))?;
     let options = args.clone();
     // Local reads have no timeout.
     let inspected = with_progress("reading", None, Duration::MAX, move |progress| {

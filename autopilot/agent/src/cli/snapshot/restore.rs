@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use autopilot::input;
 use clap::Args;
 
 use super::file::{CopyError, copy};
@@ -33,7 +32,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<Outcome, CommandError> {
     let timeout = args.client.timeout();
     let file = args.file.clone();
     let timed_out = client.timed_out(timeout);
-    let restore = if file.is_file() && !input::is_stream(&file) { restore_file } else { restore_stream };
+    let restore = if file.is_file() && !raft_files::is_stream(&file) { restore_file } else { restore_stream };
     let restored = with_progress("reading", Some(client.clone()), timeout, move |progress| {
         restore(&client, &file, progress)
     });
@@ -59,7 +58,7 @@ fn restore_stream(client: &Client, path: &Path, progress: &Progress) -> Result<(
     let failed = |error| CommandError::input(path, error);
     // The server drops an idle upload, and the other program may first ask for a passphrase.
     progress.phase("waiting for input", Duration::MAX);
-    let mut source = BufReader::new(progress.local(input::open(path).map_err(failed)?));
+    let mut source = BufReader::new(progress.local(raft_files::open(path).map_err(failed)?));
     source.fill_buf().map_err(failed)?;
     progress.phase("connecting", Duration::ZERO);
     let (body, sink) = io::pipe().map_err(failed)?;

@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::bail;
 use autopilot::Config;
 use autopilot_etcd::{Options, Settings};
-use autopilot_node::config::{AgentConfig, ApiArgs, AutopilotSection};
+use autopilot_node::config::AgentConfig;
+use autopilot_node::internals::{ApiArgs, AutopilotSection};
 use autopilot_operator::duration;
-use autopilot_operator::typed;
+use autopilot_operator::internals;
 use clap::Args;
 
 use super::zones::ZoneArgs;
@@ -112,13 +113,13 @@ impl EtcdArgs {
             self.act.then(|| format!("process {} on {}{api}", std::process::id(), agent.node_name));
         settings.voters = self.voters.map(usize::from);
         settings.wanted_servers = self.wanted_servers.map(usize::from);
-        let leaders = self.prefer_leader.iter().map(|name| typed::plain(name).to_owned());
+        let leaders = self.prefer_leader.iter().map(|name| internals::plain(name).to_owned());
         settings.leaders = leaders.filter(|name| !name.is_empty()).collect();
         Ok(settings)
     }
 
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
-        let mut options = Options::new(self.endpoints.iter().map(|endpoint| typed::plain(endpoint)));
+        let mut options = Options::new(self.endpoints.iter().map(|endpoint| internals::plain(endpoint)));
         options.authority.clone_from(&self.cacert);
         options.identity = self.cert.clone().zip(self.key.clone());
         options.user = self.user.as_deref().map(|user| self.login(user)).transpose()?;
@@ -135,7 +136,7 @@ impl EtcdArgs {
             Some((name, password)) => Ok((name.to_owned(), password.to_owned())),
             None => bail!(
                 "the user {} has no password; pass --password-file, or set ETCDCTL_PASSWORD",
-                autopilot::redact::text(user)
+                raft_files::redact::text(user)
             ),
         }
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use autopilot::{ClusterError, ServerState};
 use autopilot_etcd::{EtcdCluster, Report, Watcher};
-use autopilot_node::ApiServer;
+use autopilot_node::internals::ApiServer;
 use autopilot_operator::api::Reason;
 use clap::Subcommand;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
+use autopilot_operator::internals::{date_of_unix_ms, unix_ms};
 
 use super::report::{EventRecord, PollReport};
 use crate::cli::outcome::Format;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use autopilot_node::ApiServer;
 use autopilot_node::config::ConfigError;
+use autopilot_node::internals::ApiServer;
 use autopilot_operator::http::{Permission, Place, Reply, Routes};
 use autopilot_operator::{Host, Metrics, Operator};
 use axum::Router;

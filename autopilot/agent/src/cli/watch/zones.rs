@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
-use autopilot::input::{self, Kind};
-use autopilot::redact;
-use autopilot_operator::typed;
+use autopilot_operator::internals;
 use clap::Args;
+use raft_files::Kind;
+use raft_files::redact;
 
 #[derive(Debug, Args)]
 pub(super) struct ZoneArgs {
@@ -25,7 +25,7 @@ pub(super) struct ZoneArgs {
 fn pair(text: &str) -> Result<(String, String), String> {
     let pair = text
         .split_once('=')
-        .map(|(member, zone)| (typed::plain(member).to_owned(), typed::plain(zone).to_owned()));
+        .map(|(member, zone)| (internals::plain(member).to_owned(), internals::plain(zone).to_owned()));
     pair.filter(|(member, zone)| !member.is_empty() && !zone.is_empty())
         .ok_or_else(|| format!("{text:?} is not MEMBER=ZONE"))
 }
@@ -91,7 +91,7 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
 impl ZoneArgs {
     pub(super) fn load(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let read = |file: &PathBuf| {
-            let text = input::read_text(file, Kind::Settings).map_err(anyhow::Error::from);
+            let text = raft_files::read_text(file, Kind::Settings).map_err(anyhow::Error::from);
             let context = || format!("cannot read {}", redact::file(file, "zones file").display());
             text.and_then(|text| parse(&text)).with_context(context)
         };

@@ -16,7 +16,6 @@ use super::Membership;
 use super::addresses::live_raft_address;
 use crate::cluster::formats;
 use crate::cluster::reports::builds;
-use crate::compat::cluster::policy_support;
 use crate::network::gossip::MemberView;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
@@ -182,11 +181,8 @@ async fn admit(
     address: ServerAddress,
     observed: ObservedGeneration,
 ) -> Result<Outcome, String> {
-    // The server must be able to decode the log: both autopilot's entries and the application's data format.
-    if let Some(refusal) = policy_support::refusal(&membership.replica, &id)
-        .map(str::to_owned)
-        .or(formats::refusal(&membership.replica, &id).await)
-    {
+    // The server must be able to decode the log.
+    if let Some(refusal) = formats::refusal(&membership.replica, &id).await {
         return Ok(Outcome::Excluded(refusal));
     }
     let removed_generation = membership.replica.control.state().kept_out.get(id.as_str()).copied();

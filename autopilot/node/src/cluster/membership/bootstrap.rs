@@ -21,7 +21,6 @@ use super::Membership;
 use super::bootstrap_agreement::{BootstrapRequest, candidates};
 use super::bootstrap_rpc::{BootstrapResponse, agree, send_to_candidates};
 use crate::cluster::client::ClusterClient;
-use crate::compat::cluster as compat;
 use crate::network::discovery::Found;
 use crate::network::gossip::{JoinError, Liveness, MemberView};
 
@@ -382,12 +381,6 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     for other in &others {
         let objection = match responses.get(&other.profile.id).cloned() {
             Some(BootstrapResponse::Agrees) => continue,
-            Some(BootstrapResponse::Unsupported) => {
-                match compat::bootstrap_objection(candidate_ids.len(), expect as usize) {
-                    Some(objection) => objection.to_owned(),
-                    None => continue,
-                }
-            }
             Some(BootstrapResponse::Objects(why)) => why,
             None => "it does not respond over HTTP; check its HTTP port and TLS settings".to_owned(),
         };

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::Membership;
 use super::bootstrap_agreement::BootstrapRequest;
 use crate::cluster::peer_client::{Peer, PeerClient};
+use crate::cluster::reports::outdated::OUTDATED;
 use crate::network::gossip::MemberView;
 use crate::network::headers::INTERNAL;
 
@@ -25,8 +26,6 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 pub(crate) enum BootstrapResponse {
     Agrees,
     Objects(String),
-    /// Its version lacks this endpoint.
-    Unsupported,
 }
 
 /// `PUT` asks whether the initiator may write the first configuration; `DELETE` withdraws the request.
@@ -85,7 +84,7 @@ async fn send(peers: &PeerClient, method: Method, to: &Peer, body: Bytes) -> Opt
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.ok()?.to_bytes();
     Some(match parts.status {
         StatusCode::OK => BootstrapResponse::Agrees,
-        StatusCode::NOT_FOUND => BootstrapResponse::Unsupported,
+        StatusCode::NOT_FOUND => BootstrapResponse::Objects(format!("it {OUTDATED}")),
         _ => BootstrapResponse::Objects(String::from_utf8_lossy(&body).into_owned()),
     })
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use autopilot::Autopilot;
 use autopilot::overrides::Actor;
-use autopilot_operator::settings::Policy;
 use raft::{ServerAddress, ServerId};
 
 use super::address_changes::{self, Move};
@@ -18,7 +17,6 @@ use super::admission::{ACTOR, Admission};
 use super::departure::Stage;
 use super::many_voters::ManyVoters;
 use super::{Membership, missing_voters};
-use crate::compat::cluster::policy_support;
 
 /// How often members are compared with the configuration when gossip reports no change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -125,17 +123,7 @@ async fn seed_configuration(membership: &Membership) {
     if membership.replica.control.state().autopilot.is_some() {
         return;
     }
-    let policy = match policy_support::policy_incompatibility(&membership.replica)
-        .filter(|_| !membership.policy.is_default())
-    {
-        Some(incompatibility) => {
-            tracing::warn!(
-                "the cluster starts without the policy from the configuration file: {incompatibility}"
-            );
-            Policy::default()
-        }
-        None => membership.policy.clone(),
-    };
+    let policy = membership.policy.clone();
     // A compare-and-set on the modify index, so that an existing configuration is kept.
     if let Err(error) =
         membership.replica.control.configure(membership.replica.config.autopilot.clone(), policy, 0).await

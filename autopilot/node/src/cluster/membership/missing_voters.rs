@@ -123,7 +123,7 @@ mod tests {
     fn message(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
         MissingVoters::detect(
             &cluster.state(&StablePromoter),
-            cluster.inputs.overrides(),
+            &cluster.inputs.overrides,
             5,
             removed,
             str::to_uppercase,

@@ -16,8 +16,8 @@ const PEER: &str = "/v1/operator/raft/peer";
 fn self_query(membership: &Membership) -> String {
     format!(
         "id={}&by={}",
-        encode(membership.cluster.id.as_str(), ""),
-        encode(&membership.replica.config.node_name, "")
+        encode(membership.cluster.id.as_str()),
+        encode(&membership.replica.config.node_name)
     )
 }
 
@@ -61,8 +61,8 @@ async fn request_leave(membership: &Membership, options: &str) -> Result<(), Lea
 pub(super) async fn approve_stop(membership: &Membership) -> Result<Stop, ApiError> {
     let query = format!(
         "server={}&by={}",
-        encode(membership.cluster.id.as_str(), ""),
-        encode(&membership.replica.config.node_name, "")
+        encode(membership.cluster.id.as_str()),
+        encode(&membership.replica.config.node_name)
     );
     let reply =
         membership.cluster.leader.call(Method::PUT, "/v1/operator/autopilot/safe-to-stop", &query).await?;
@@ -80,7 +80,7 @@ fn reasons(response: &str) -> String {
 
 /// Returns `None` if this server was not removed.
 pub(super) async fn tombstone(membership: &Membership) -> Result<Option<Removed>, ApiError> {
-    let query = format!("server={}", encode(membership.cluster.id.as_str(), ""));
+    let query = format!("server={}", encode(membership.cluster.id.as_str()));
     let body =
         membership.cluster.leader.call_ok(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;
     let removals: Vec<Removed> =

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use autopilot::internals::requests::StopAction;
+
 use super::{Membership, requests, transfer};
 use crate::network::gossip::{Liveness, MemberView};
 
@@ -31,31 +33,33 @@ fn has_peers(membership: &Membership) -> bool {
 async fn request_approval(membership: &Membership) {
     let mut logged = false;
     while has_peers(membership) {
-        let blocked = match requests::approve_stop(membership).await {
-            Ok(stop) if stop.safe => return,
-            Ok(stop) if stop.reasons.iter().all(|reason| reason.code == "is-leader") => {
-                match transfer::to_best_candidate(
-                    &membership.cluster.raft,
-                    membership.supervisor.current().as_ref(),
-                )
-                .await
-                {
-                    Ok(()) => continue,
-                    Err(error) => error.to_string(),
-                }
-            }
-            Ok(stop) if stop.reasons.iter().any(|reason| reason.code == "quorum-after") => {
-                match requests::prepare_stop(membership).await {
-                    Ok(()) => return,
-                    Err(error) => error.to_string(),
-                }
-            }
-            Ok(stop) => stop.reasons.into_iter().map(|reason| reason.text).collect::<Vec<_>>().join("; "),
-            Err(error) => error.to_string(),
+        let blocked = match take_step(membership).await {
+            Ok(StopAction::TransferLeadership) => continue,
+            Ok(_) => return,
+            Err(blocked) => blocked,
         };
         if !std::mem::replace(&mut logged, true) {
             tracing::info!("waiting until it is safe to stop: {blocked}");
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Asks once, and returns the action that has succeeded. Room is made only together with an approval.
+async fn take_step(membership: &Membership) -> Result<StopAction, String> {
+    let reasons = requests::approve_stop(membership).await.map_err(|error| error.to_string())?.reasons;
+    let action = StopAction::after(reasons.iter().map(|it| it.code.as_str()), true);
+    match action {
+        StopAction::Stop => {}
+        StopAction::TransferLeadership => {
+            let autopilot = membership.supervisor.current();
+            let result = transfer::to_best_candidate(&membership.cluster.raft, autopilot.as_ref()).await;
+            result.map_err(|error| error.to_string())?;
+        }
+        StopAction::MakeRoom => {
+            requests::prepare_stop(membership).await.map_err(|error| error.to_string())?;
+        }
+        StopAction::Wait => return Err(Vec::from_iter(reasons.into_iter().map(|it| it.text)).join("; ")),
+    }
+    Ok(action)
 }

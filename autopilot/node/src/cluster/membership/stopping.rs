@@ -20,7 +20,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn tell_leader(cluster @ ClusterClient { id, peers, raft, .. }: &ClusterClient) {
     let leader = raft.current_metrics().leader.clone().filter(|it| it.id != *id);
     let Some(leader) = leader.and_then(|it| cluster.peer(&it.id)) else { return };
-    let path = format!("{PATH}?id={}", encode(id.as_str(), ""));
+    let path = format!("{PATH}?id={}", encode(id.as_str()));
     let _ =
         tokio::time::timeout(TIMEOUT, peers.call::<bool>(cluster_of(raft), &leader, Method::PUT, &path, &()))
             .await;

@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::TokioExecutor;
+use raft::internals::current_keys;
 use raft::{ClusterId, Raft};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -56,7 +57,7 @@ impl PeerClient {
     }
 
     pub(crate) fn uses_tls(&self) -> bool {
-        self.verifies_ids() || self.security.keyring.current().dialling_key().is_some()
+        self.verifies_ids() || current_keys(&self.security.keyring).dialling_key().is_some()
     }
 
     /// Whether only the server with the expected id can respond.
@@ -75,7 +76,7 @@ impl PeerClient {
 
     /// Starts a request to a server for a path and query.
     pub(crate) fn request(&self, method: Method, to: &Peer, path: &str) -> request::Builder {
-        let base = match self.security.keyring.current().dialling_key() {
+        let base = match current_keys(&self.security.keyring).dialling_key() {
             Some(key_id) => base_url_with_key(to, key_id),
             None => base_url(to, self.verifies_ids()),
         };

@@ -15,6 +15,7 @@ use axum::http::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
+use raft::internals::current_keys;
 use raft::transport::tls::{Revocable, server_ids};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -92,7 +93,7 @@ impl Connector {
         let handshake = async {
             match certificates {
                 Some(certificates) => secure(plain, certificates, server_id_in(&url)).await,
-                None => self.security.keyring.current().connect(plain).await,
+                None => current_keys(&self.security.keyring).connect(plain).await,
             }
         };
         match tokio::time::timeout(CONNECT_TIMEOUT, handshake)

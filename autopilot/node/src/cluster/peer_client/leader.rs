@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply, params};
+use autopilot_operator::http::{ApiError, Call, Endpoint, Reply, params};
+use autopilot_operator::internals::{NOT_APPLIED, OUTCOME};
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header, request};
 use bytes::{Bytes, BytesMut};
@@ -20,9 +21,9 @@ use rand::seq::SliceRandom;
 
 use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
+use super::responses;
 use crate::cluster::read::{EFFECTIVE_CONSISTENCY, LAST_CONTACT, READ_BY};
 use crate::cluster::status::Status;
-use crate::compat::cluster::responses;
 use crate::machine::work;
 use crate::network::gossip::{ClusterMismatch, Liveness, MemberView, Members};
 use crate::network::headers::{CLIENT, CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
@@ -394,7 +395,7 @@ impl LeaderClient {
         }
         let query = if call.query.is_empty() { String::new() } else { format!("?{}", call.query) };
         let request = self.peers.request(call.method.clone(), peer, &format!("{}{query}", call.path));
-        let via = call.header(VIA).map_or_else(|| params::encode(self.raft.id().as_str(), ""), str::to_owned);
+        let via = call.header(VIA).map_or_else(|| params::encode(self.raft.id().as_str()), str::to_owned);
         let request = request.header(HOPS, hops(call) + 1).header(VIA, via);
         let caller = call.extensions.get::<Caller>();
         let is_internal = is_internal(call);
@@ -426,11 +427,9 @@ impl LeaderClient {
                 ApiError::Unavailable(text)
             });
         }
-        if parts.status == StatusCode::INTERNAL_SERVER_ERROR && call.method != Method::GET {
-            let text = String::from_utf8_lossy(&body);
-            if parts.headers.contains_key(OUTCOME) || responses::is_unknown_outcome(&text) {
-                return Err(ApiError::OutcomeUnknown(text.into_owned()));
-            }
+        let has_failed = parts.status == StatusCode::INTERNAL_SERVER_ERROR && call.method != Method::GET;
+        if has_failed && parts.headers.contains_key(OUTCOME) {
+            return Err(ApiError::OutcomeUnknown(String::from_utf8_lossy(&body).into_owned()));
         }
         let body = responses::missing_route(parts.status, &body, &call.path, to).unwrap_or(body);
         let mut reply = Reply::empty().with_status(parts.status);

@@ -4,6 +4,7 @@ mod client;
 mod connector;
 pub(crate) mod known_peers;
 mod leader;
+mod responses;
 
 pub(crate) use client::{PeerClient, cluster_of};
 pub(crate) use connector::Peer;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::ApiError;
+use autopilot_operator::internals::unix_ms;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
-use raft::repair::agreement::Check;
+use raft::internals::repair::agreement::Check;
 use raft::sessions::Session;
 use raft::{Applied, LogIndex, Metrics, ProposeError, Raft, Role, Term};
 
@@ -202,7 +202,8 @@ impl Appender {
             && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
         let response = match origin {
             Origin::LeaderTask(Fence { term, restored }) => {
-                outcome(raft.propose_fenced(term, restored, data, extensions).await)
+                let proposal = raft::Proposal::new(data).with_extensions(extensions);
+                outcome(raft.propose(proposal.in_term(term).with_restored_index(restored)).await)
             }
             // A request to open a session needs its own entry, whose index becomes the session id.
             _ if may_pack && !Session::is_opening(session) => {
@@ -216,8 +217,7 @@ impl Appender {
     }
 }
 
-/// A forwarded error is only a status and a text. Release 0.1.4 sends this one too, followed by the reason that
-/// `Progress::check_format` gives.
+/// A forwarded error is only a status and a text. This one is followed by the reason that `Progress::check_format` gives.
 const CANNOT_APPLY: &str = "cannot apply the command, so it was not proposed";
 
 /// Returns the format for whose lack [`Appender::cannot_apply`] has refused a command, on this server or another.
@@ -240,7 +240,7 @@ fn outcome(applied: Result<Applied, ProposeError>) -> Outcome {
         Err(error @ ProposeError::TooLarge { .. }) => Err(ApiError::BadRequest(error.to_string())),
         // Another leader may accept it.
         Err(error) => Err(match error.into() {
-            ApiError::Failed(text) => ApiError::Unavailable(text),
+            ApiError::Refused(text) => ApiError::Unavailable(text),
             error => error,
         }),
     }

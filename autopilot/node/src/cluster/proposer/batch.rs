@@ -16,7 +16,6 @@ use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::compat::cluster::RECEIVED_ENTRIES_MAX;
 use crate::machine::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::machine::packed::COMMANDS_MAX;
 
@@ -161,7 +160,7 @@ pub(super) async fn serve<F: Future<Output = Outcome>>(
 fn read_batch(body: Bytes) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
     let mut reader = Reader::new(body);
     let mut entries = Vec::new();
-    while !reader.is_empty() && entries.len() < RECEIVED_ENTRIES_MAX {
+    while !reader.is_empty() && entries.len() < COMMANDS_MAX {
         // Copies, because a slice in the log would keep the whole batch alive.
         let extensions = Bytes::copy_from_slice(&reader.bytes("extensions", 256)?);
         entries.push((Bytes::copy_from_slice(&reader.bytes("command", BODY_BYTES_MAX)?), extensions));

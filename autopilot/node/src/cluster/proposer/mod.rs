@@ -223,8 +223,8 @@ impl Proposer {
                 Ok(response) => return Ok(response),
                 Err(SessionError::AnswerNotKept) => {
                     attempts.uncertain = false;
-                    return Err(ApiError::applied_but(
-                        "its response was lost in a failover; do not propose it again",
+                    return Err(ApiError::Applied(
+                        "its response was lost in a failover; do not propose it again".to_owned(),
                     ));
                 }
                 // The session has expired, or a later request has overtaken this one. A restore or newer sessions have

@@ -36,10 +36,8 @@ pub(crate) fn update_all_same_build(replica: &Replica) {
     let (metrics, reports) = (replica.raft.current_metrics(), &replica.cluster.reports);
     let leads = metrics.role == Role::Leader;
     reports.all_same_build.store(leads && other_builds(replica).is_empty(), Ordering::Release);
-    let known = reports.select(|report| Some(report.scripts.is_some()));
-    let is_complete = leads && known.len() == metrics.configuration.all_servers().count();
-    *reports.all_have_budgets.lock() =
-        if known.contains(&false) { Some(false) } else { is_complete.then_some(true) };
+    let is_complete =
+        leads && reports.select(|_| Some(())).len() == metrics.configuration.all_servers().count();
     let lowest = reports.select(|report| Some(report.revision)).into_iter().min();
     *reports.lowest_revision.lock() = lowest.map(|revision| (revision, is_complete));
 }
@@ -47,8 +45,6 @@ pub(crate) fn update_all_same_build(replica: &Replica) {
 /// Returns the rules for a new command. While a member's release is unknown, those of the last command hold.
 pub(crate) fn leader_meta(replica: &Replica) -> LeaderMeta {
     let Replica { application, cluster, progress, .. } = replica;
-    let all_have_budgets = *cluster.reports.all_have_budgets.lock();
-    let has_budget = all_have_budgets.unwrap_or_else(|| !progress.lacks_budget.load(Ordering::Relaxed));
     let last_revision = progress.revision.load(Ordering::Relaxed);
     let revision = match *cluster.reports.lowest_revision.lock() {
         Some((lowest, true)) => lowest,
@@ -57,7 +53,7 @@ pub(crate) fn leader_meta(replica: &Replica) -> LeaderMeta {
     };
     LeaderMeta {
         build_id: application.build_id,
-        budget: application.command_budget.filter(|_| has_budget),
+        budget: application.command_budget,
         meter: application.meter,
         revision: revision.min(application.revision),
         has_other_builds: progress.format() < application.format && !all_report_own_build(replica),

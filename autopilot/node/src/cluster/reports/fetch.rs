@@ -11,7 +11,6 @@ use raft::ServerId;
 use super::report::{CANDIDATE, PATH, Report, TIMEOUT};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
-use crate::compat::cluster::reports as compat;
 use crate::network::security::posture::Posture;
 
 /// Returns `None` if the server does not respond with a report. It is asked whatever gossip says about its liveness.
@@ -19,20 +18,16 @@ pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId) -> Option<Repo
     fetch_naming(cluster, id, &[]).await
 }
 
-/// Like [`fetch`], and tells the member which servers may be promoted soon. Releases before 0.1.4 ignore that.
+/// Like [`fetch`], and tells the member which servers may be promoted soon.
 pub(super) async fn fetch_naming(
     cluster: &ClusterClient,
     id: &ServerId,
     candidates: &[ServerId],
 ) -> Option<Report> {
-    let query: Vec<_> =
-        candidates.iter().map(|id| format!("{CANDIDATE}={}", encode(id.as_str(), ""))).collect();
+    let query: Vec<_> = candidates.iter().map(|id| format!("{CANDIDATE}={}", encode(id.as_str()))).collect();
     let path = if query.is_empty() { PATH.to_owned() } else { format!("{PATH}?{}", query.join("&")) };
-    let peer = cluster.peer(id)?;
-    let report: Report = match cluster.peers.get(cluster_of(&cluster.raft), &peer, &path, TIMEOUT).await? {
-        (StatusCode::OK, body) => serde_json::from_slice(&body).ok()?,
-        _ => compat::fetch(cluster, id, &peer).await?,
-    };
+    let body = cluster.peers.get_ok(cluster_of(&cluster.raft), &cluster.peer(id)?, &path, TIMEOUT).await?;
+    let report: Report = serde_json::from_slice(&body).ok()?;
     (report.id == *id).then_some(report)
 }
 

@@ -18,7 +18,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::{BlockedBy, Reason, State};
+use autopilot::health::BlockedBy;
+use autopilot::{Reason, State};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft::{ServerId, Suffrage};

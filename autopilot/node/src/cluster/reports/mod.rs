@@ -4,6 +4,7 @@ pub(crate) mod backup_status;
 pub(crate) mod builds;
 pub(crate) mod fetch;
 pub(crate) mod links;
+pub(crate) mod outdated;
 pub(crate) mod poll;
 pub(crate) mod report;
 pub(crate) mod store;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use autopilot::Finding;
 use autopilot::health::MemberReport;
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use raft::ServerId;
-use raft::repair::Builds;
+use raft::internals::repair::Builds;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::reports::backup_status::BackupStatus;
@@ -33,8 +33,8 @@ pub(crate) struct Report {
     /// Whether its state is known not to be [a copy](raft::digest::Digest::is_copy).
     #[serde(default)]
     pub(crate) is_independent: bool,
-    #[serde(default)]
-    pub(crate) builds: Builds,
+    /// `None` marks a release before 0.1.6.
+    pub(crate) builds: Option<Builds>,
     #[serde(default)]
     pub(crate) backup: BackupStatus,
     pub(crate) applied_index: Option<u64>,
@@ -46,7 +46,7 @@ pub(crate) struct Report {
     pub(crate) migration: Option<Attempt>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) migrations_id: Option<u32>,
-    /// `None` before release 0.1.4, which also brought budgets and `FormatChange`.
+    /// `None` unless the state is typed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) scripts: Option<Scripts>,
     /// See [`Durable::revision`](crate::Durable::revision).
@@ -70,7 +70,7 @@ pub(crate) struct Problems {
 }
 
 impl Report {
-    /// The member's own unique writes follow from its findings, which servers of release 0.1.3 send too.
+    /// The member's own unique writes follow from its findings.
     pub(crate) fn for_autopilot(&self) -> MemberReport {
         let mut member = self.member.clone();
         let servers = member.unique_writes.get_or_insert_default();
@@ -139,7 +139,7 @@ impl Report {
             member,
             is_quarantined,
             is_independent: false,
-            builds: Builds::default(),
+            builds: None,
             backup,
             applied_index: None,
             is_unreadable: false,

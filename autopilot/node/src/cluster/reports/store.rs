@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use raft::ServerId;
 
 use super::report::{Report, TIMEOUT};
-use crate::compat::cluster::pushed::Pushed;
 
 /// One server's round trips to the others; `None` for a member that it cannot reach.
 pub(crate) type RoundTrips = BTreeMap<ServerId, Option<Duration>>;
@@ -24,15 +23,11 @@ pub(crate) struct Reports {
     pub(crate) round_trips: Mutex<RoundTrips>,
     /// The servers that may be promoted soon, and when the leader named them.
     pub(super) candidates: Mutex<Option<(Instant, Vec<ServerId>)>>,
-    /// When this server was last asked for its report.
-    pub(crate) polled_at: Mutex<Option<Instant>>,
     /// Whether all responding members run this build, so that they need not be asked if they can decode a command.
     pub(crate) all_same_build: AtomicBool,
-    /// Whether all members enforce the budget of a command; `None` if that is unknown.
-    pub(crate) all_have_budgets: Mutex<Option<bool>>,
     /// The lowest revision among the reports, and whether all members have reported.
     pub(crate) lowest_revision: Mutex<Option<(u32, bool)>>,
-    pub(crate) pushed: Pushed,
+    pub(super) outdated: Mutex<Vec<ServerId>>,
 }
 
 /// The result of the latest poll of a member.

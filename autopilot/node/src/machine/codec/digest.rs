@@ -168,7 +168,8 @@ impl<'o> Digester<'o> {
         let is_omitted = self.omitted.is_some_and(|paths| {
             hash == mix(Kind::Compound as u64, 0) || paths.binary_search(&self.path_hash).is_ok()
         });
-        Ok(Some(self.leave(name, hash, outer)).filter(|_| !is_omitted))
+        let hash = self.leave(name, hash, outer);
+        Ok((!is_omitted).then_some(hash))
     }
 
     fn compound(&mut self, ordered: bool, variant: Option<&'static str>) -> Compound<'_, 'o> {

@@ -54,7 +54,11 @@ impl Control {
         let applied =
             tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.propose_with(bytes, self.extensions.clone()))
                 .await;
-        Ok(Outcome::decode(&applied.map_err(|_| ProposeError::OutcomeUnknown)??.response))
+        Ok(Outcome::decode(
+            &applied
+                .map_err(|_| ProposeError::OutcomeUnknown { cause: "the request has timed out".into() })??
+                .response,
+        ))
     }
 
     /// Stores a configuration if the current one has this modify index (compare-and-set), and returns whether it did.

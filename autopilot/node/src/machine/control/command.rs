@@ -1,7 +1,7 @@
 //! The commands that change the control state, and their encoding.
 //!
 //! A command is an encoding version byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store, 33 to
-//! `FormatChange`, and `compat` has further ones. A server stops at a command that it cannot decode, so a release must read a new form
+//! `FormatChange`, and `stored` has further ones. A server stops at a command that it cannot decode, so a release must read a new form
 //! before any release writes it.
 
 use autopilot_operator::settings::{AutopilotSettings, Policy};
@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::encoding::{DecodeError, Reader, put_bytes, put_cas};
 use super::fields::{ID_BYTES_MAX, KeptLedger, put_ledger, put_policy, put_settings};
-use crate::compat::machine::{self as compat, Field};
+use super::stored::{self, Field};
 
 /// The version of this encoding. Unrelated to the application's format in [`ControlCommand::RaiseFormat`].
 const ENCODING_VERSION: u8 = 1;
@@ -98,7 +98,7 @@ impl ControlCommand {
             STORE_LEDGER => Self::KeepLedger(reader.ledger()?),
             EXCLUDE_SERVER => Self::KeepOut { id: reader.text("id", ID_BYTES_MAX)?, life: reader.u64()? },
             RAISE_FORMAT => Self::RaiseFormat(reader.u32()?),
-            tag => match compat::command(tag, &mut reader)? {
+            tag => match stored::command(tag, &mut reader)? {
                 Field::Settings(settings) => {
                     Self::Configure { settings, policy: Box::default(), cas: reader.cas()? }
                 }

@@ -4,7 +4,6 @@
 //! machine to hold it. This module is needed only by a state machine that stores the control state itself, to keep its
 //! own snapshot format: see [`Node::controlled_builder`](crate::Node::controlled_builder).
 
-#[doc(hidden)]
 pub mod encoding;
 
 pub(crate) mod fields;
@@ -14,9 +13,8 @@ mod client;
 mod command;
 mod state;
 mod store;
+mod stored;
 
-pub use crate::compat::deprecated::control::*;
-#[doc(hidden)]
 pub use client::CONTROL_MARKER;
 pub(crate) use client::Control;
 pub use command::ControlCommand;

@@ -9,13 +9,13 @@ use bytes::{BufMut, Bytes};
 use super::command::ControlCommand;
 use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
 use super::fields::{ID_BYTES_MAX, KeptLedger, LedgerVersion, put_ledger, put_policy, put_settings};
-use crate::compat::machine::{self as compat, Field};
+use super::stored::{self, Field};
 
 /// How many servers that an operator removed are remembered in `kept_out`. Beyond that, the one whose process started
 /// first is forgotten.
 pub const KEPT_OUT_MAX: usize = 256;
 
-// `compat` has further tags.
+// `stored` has further tags.
 const RECORD_EXCLUDED_SERVER: u8 = 4;
 const RECORD_SETTINGS: u8 = 5;
 const RECORD_LEDGER: u8 = 7;
@@ -136,7 +136,7 @@ impl ControlState {
                 let id = reader.text("id", ID_BYTES_MAX)?;
                 Arc::make_mut(&mut self.kept_out).insert(id, reader.u64()?);
             }
-            tag => match compat::record(tag, &mut reader)? {
+            tag => match stored::record(tag, &mut reader)? {
                 Field::Settings(settings) => self.autopilot = Some(with_indexes(*settings, &mut reader)?),
                 Field::Ledger(ledger) => self.ledger = Some(ledger),
             },

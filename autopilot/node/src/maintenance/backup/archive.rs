@@ -3,10 +3,10 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::ApiError;
+use autopilot_operator::internals::unix_ms;
 use raft::core::SnapshotMeta;
-use raft::storage::Pacer;
+use raft::internals::Pacer;
 use raft::transport::SnapshotState;
 use raft::{EntryId, Raft, SnapshotError};
 use tokio_util::sync::CancellationToken;

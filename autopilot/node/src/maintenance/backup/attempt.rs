@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot_operator::api::repair::Backup;
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use raft::Raft;
 use raft::core::SnapshotMeta;
 use raft::transport::SnapshotState;

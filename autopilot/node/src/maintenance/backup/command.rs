@@ -16,7 +16,7 @@ pub(super) async fn run(command: &str, backup: &Path, scratch_dir: &Path) -> io:
     let scratch_dir = scratch_dir.to_owned();
     shell.args(["-c", command, "backup"]).arg(&backup).stdout(Stdio::null());
     let (running, mut stderr) = files::unblock(move || {
-        let stderr = files::unlinked(&scratch_dir)?;
+        let stderr = tempfile::tempfile_in(&scratch_dir)?;
         Ok((Running::spawn(shell.stdin(File::open(backup)?).stderr(stderr.try_clone()?))?, stderr))
     })
     .await?;

@@ -14,7 +14,6 @@ use crate::config::application::Application;
 use crate::machine::on_disk::rows;
 use crate::machine::store::Header;
 use crate::machine::{Durable, Replicated, envelope, in_memory};
-use crate::system::files;
 use crate::system::scripts::Scripts;
 
 fn in_file(path: &Path, error: &io::Error) -> io::Error {
@@ -27,7 +26,7 @@ fn in_file(path: &Path, error: &io::Error) -> io::Error {
 /// The file is no intact backup, or `S` would lose a value of it.
 pub fn read_state<S: Replicated>(backup: &Path) -> io::Result<S> {
     let read = || {
-        let unpacked = unpack(autopilot::input::open(backup)?, |_, snapshot| {
+        let unpacked = unpack(raft_files::open(backup)?, |_, snapshot| {
             envelope::read_prefix(snapshot)?;
             envelope::copy_sessions(snapshot, &mut io::sink())?;
             Ok(in_memory::decode_state::<S>(
@@ -53,7 +52,7 @@ pub fn write_database<D: Durable>(name: &str, format: u32, view: &D::View, to: &
         if fs::exists(to)? {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists; choose another name"));
         }
-        let mut state = files::unlinked(to.parent().unwrap_or(to))?;
+        let mut state = tempfile::tempfile_in(to.parent().unwrap_or(to))?;
         envelope::write_bare_head(format, &Scripts::new(D::scripts()), &mut state)?;
         rows::write::<D>(view, Header::INITIALIZED, &mut state, &mut || Ok(()))?;
         let meta = SnapshotMeta {

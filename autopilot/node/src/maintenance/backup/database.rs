@@ -33,7 +33,7 @@ pub(super) async fn try_restore(
     let run = move || {
         staged.rewind()?;
         let mut input = BufReader::new(&staged);
-        let mut migrated = files::unlinked(&data_dir)?;
+        let mut migrated = tempfile::tempfile_in(&data_dir)?;
         envelope::copy_sessions(&mut input, &mut migrated)?;
         let (mut file, format, bytes) = match trial.run(&mut input, from, to, &mut migrated)? {
             Some(tried) => (if tried.is_migrated { migrated } else { staged }, to, tried.bytes),
@@ -81,8 +81,8 @@ pub(super) async fn wait_for_quorum(replica: &Replica, index: LogIndex) -> Resul
     let mut missing = configuration.quorum();
     while missing > 0 {
         let Some(Some(result)) = replica.halted.run_until_cancelled(waits.next()).await else {
-            return Err(ApiError::applied_but(
-                "no quorum has imported the backup yet; start any server that has stopped, and see `autopilot operator autopilot health`",
+            return Err(ApiError::Applied(
+                "no quorum has imported the backup yet; start any server that has stopped, and see `autopilot operator autopilot health`".to_owned(),
             ));
         };
         missing -= usize::from(result.is_some());

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use autopilot_operator::Operator;
-use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes, Source};
+use autopilot_operator::internals::unix_ms;
 use axum::body::Body;
 use axum::http::Method;
 use bytes::Bytes;
@@ -37,10 +37,8 @@ use crate::cluster::formats;
 use crate::cluster::peer_client::hops;
 use crate::cluster::read::{self, with_freshness, with_source};
 use crate::cluster::replica::Replica;
-use crate::compat::cluster::policy_support;
 use crate::config::application::Application;
 use crate::machine::control::{ControlState, StagedBackup, StateError};
-use crate::system::files;
 use crate::system::tasks::spawn_blocking;
 
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -168,11 +166,6 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
 
 /// Fails unless every member can read a backup with this control state and format.
 async fn check_members(replica: &Replica, control: &ControlState, format: u32) -> Result<(), ApiError> {
-    if control.policy.is_some()
-        && let Some(incompatibility) = policy_support::policy_incompatibility(replica)
-    {
-        return Err(ApiError::Conflict(format!("the snapshot contains a policy: {incompatibility}")));
-    }
     let incompatibility = match control.format {
         Some(format) => formats::restore_incompatibility(replica, format).await,
         None => formats::incompatibility(replica, format).await,
@@ -244,7 +237,7 @@ fn restore_error(error: RestoreError) -> ApiError {
 /// Verifies an archive and stages its snapshot in a file.
 fn receive(upload: &mut Upload, replica: &Replica) -> Result<(Meta, StagedBackup, File), ApiError> {
     let Replica { application: Application { name: application, .. }, budget, control, raft, .. } = replica;
-    let mut file = BufWriter::new(files::unlinked(&budget.data_dir).map_err(write_error)?);
+    let mut file = BufWriter::new(tempfile::tempfile_in(&budget.data_dir).map_err(write_error)?);
     let make_room = async |bytes| {
         if budget.make_room(bytes).await.is_err() {
             // It frees the log.

@@ -15,11 +15,12 @@ mod lineage;
 mod meta;
 mod pack;
 pub(crate) mod schedule;
-mod unpack;
+pub(crate) mod unpack;
 
 pub use self::convert::{read_state, write_database};
 pub use self::meta::Meta;
-pub use self::unpack::{ArchiveError, unpack};
+pub use self::unpack::ArchiveError;
+pub(crate) use self::unpack::unpack;
 
 #[cfg(test)]
 mod tests;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot_operator::api::repair::Backup;
-use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use autopilot_operator::internals::unix_ms;
 use axum::http::Method;
 use futures_util::future::join_all;
 use parking_lot::Mutex;

@@ -7,7 +7,7 @@ use ring::digest::{Context, SHA256};
 use tar::{Archive, Entries, Entry};
 use thiserror::Error;
 
-use super::layers::{self, Content};
+use super::layers;
 use super::meta::{META, Meta, STATE, SUMS};
 use super::pack::hex;
 use crate::machine::control::StateError;
@@ -20,7 +20,9 @@ const TEXT_BYTES_MAX: u64 = 1 << 20;
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum ArchiveError {
-    #[error("not a snapshot: expected a gzip archive from \"autopilot snapshot save\"")]
+    #[error(
+        "not a snapshot: expected a gzip archive from \"autopilot snapshot save\", copied in binary; the output of \"kv export\" is for \"kv import\""
+    )]
     NoArchive,
     #[error("the snapshot is damaged or truncated: {0}; use another copy")]
     Damaged(String),
@@ -37,9 +39,6 @@ pub enum ArchiveError {
     /// Writing the state failed; the archive may be valid.
     #[error("cannot write the snapshot's state: {0}")]
     Write(io::Error),
-    /// The file has another format. The text names it, and says how to convert it.
-    #[error("not a snapshot: {0}")]
-    Format(String),
     #[error(
         "this tar archive has {found:?} where a snapshot has {expected}; extract it into an empty directory. If that gives \
          a .snap file, use it; otherwise run there: tar -czf new.snap {META} {STATE} {SUMS}"
@@ -61,12 +60,8 @@ pub fn unpack<T>(
     archive: impl Read,
     consume: impl FnOnce(&Meta, &mut dyn Read) -> Result<T, StateError>,
 ) -> Result<(Meta, T), ArchiveError> {
-    let mut archive = match layers::decompress(archive).map_err(damaged)? {
-        Content::Tar(tar) => Archive::new(tar),
-        Content::Other(description) => {
-            return Err(description.map_or(ArchiveError::NoArchive, ArchiveError::Format));
-        }
-    };
+    let mut archive =
+        Archive::new(layers::decompress(archive).map_err(damaged)?.ok_or(ArchiveError::NoArchive)?);
     let mut files = archive.entries().map_err(damaged)?;
     let mut next = |expected: &'static str| match next_file(&mut files)? {
         Some((name, file)) if name == expected => Ok(file),

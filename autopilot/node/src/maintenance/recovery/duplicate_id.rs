@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use raft::repair::plan::Response;
+use raft::internals::repair::plan::Response;
 use serde_json::Value;
 
 use super::{meeting, report};
@@ -60,7 +60,7 @@ async fn reason_to_yield(replica: &Replica, http: SocketAddr, generation: u64) -
             }
             report::own(replica).compare_claims(&other)
         }
-        // It has an earlier release or other tokens.
+        // It has other tokens.
         Response::Running(_) => Ordering::Equal,
         Response::Unidentified | Response::Unreachable => return None,
     };

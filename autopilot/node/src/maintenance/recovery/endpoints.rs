@@ -8,8 +8,9 @@ use autopilot_operator::api::repair::RecoveryPlan;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 use futures_util::future::join_all;
-use raft::repair::plan::{self, Action, Plan, Report};
-use raft::repair::{Failure, PATIENCE_MAX};
+use raft::internals::Repairs;
+use raft::internals::repair::plan::{self, Action, Plan, Report};
+use raft::internals::repair::{Failure, PATIENCE_MAX};
 use raft::{EntryId, History, RepairError, ServerAddress, ServerId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, MutexGuard};
@@ -280,7 +281,7 @@ impl Recoverer {
         match action {
             Action::Bootstrap(members) => {
                 let _alone = self.replica.progress.decide_alone();
-                Ok(raft.recover(expected, members.clone()).await)
+                Ok(Repairs(raft).recover(expected, members.clone()).await)
             }
             Action::Join { source, address, is_initial_member } => {
                 let kind = if *is_initial_member { SnapshotKind::Stored } else { SnapshotKind::Current };
@@ -293,7 +294,7 @@ impl Recoverer {
                     patience: PATIENCE_MAX / 8,
                 };
                 let store = async |meta, state| {
-                    Ok(raft.join_recovered(expected, meta, state, *is_initial_member).await)
+                    Ok(Repairs(raft).join_recovered(expected, meta, state, *is_initial_member).await)
                 };
                 download.run(kind, store).await
             }

@@ -12,8 +12,7 @@ pub(crate) struct Introduction {
     pub(crate) id: ServerId,
     pub(crate) name: String,
     pub(crate) raft: ServerAddress,
-    /// `None` if it cannot be told about fences.
-    pub(crate) gossip: Option<SocketAddr>,
+    pub(crate) gossip: SocketAddr,
     pub(crate) members: Configuration,
     pub(crate) is_fenced: bool,
     pub(crate) side: Side,

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use raft::{ClusterId, History, ProposeError};
 use serde::{Deserialize, Serialize};
 

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 use super::introduction::Introduction;
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
-use crate::compat::maintenance as compat;
 
 const PATH: &str = "/v1/agent/side";
 /// The limit for one exchange.
@@ -88,10 +87,7 @@ async fn record_proof(Replica { raft, .. }: &Replica) {
 
 /// Asks a server to introduce itself.
 pub(super) async fn ask(replica: &Replica, peer: &Peer) -> Option<Introduction> {
-    if let Some(introduction) = exchange(replica, peer, Method::GET, &Meeting::default()).await {
-        return Some(introduction);
-    }
-    compat::introduction(&replica.cluster.peers, peer, PATH, TIMEOUT).await
+    exchange(replica, peer, Method::GET, &Meeting::default()).await
 }
 
 async fn exchange(replica: &Replica, to: &Peer, method: Method, meeting: &Meeting) -> Option<Introduction> {
@@ -119,7 +115,7 @@ async fn introduce(replica: Arc<Replica>, call: Arc<Call>) -> Result<Reply, ApiE
         id: replica.cluster.id.clone(),
         name: replica.config.node_name.clone(),
         raft: replica.raft.address().clone(),
-        gossip: Some(replica.addresses.gossip),
+        gossip: replica.addresses.gossip,
         members: replica.raft.configuration().configuration,
         is_fenced: side.fence().is_some(),
         side,

@@ -1,4 +1,4 @@
-//! Recovery from quorum loss. `raft::repair::plan` and `raft::fence` make the decisions.
+//! Recovery from quorum loss. `raft::internals::repair::plan` and `raft::fence` make the decisions.
 //!
 //! A recovery keeps the most complete log, and that of a quarantined survivor only if there is no other. Running servers that
 //! autopilot had removed take part. The procedure is in `docs/operations/recovery.md`.

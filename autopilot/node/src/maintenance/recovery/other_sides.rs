@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::fence::Side;
@@ -275,9 +275,7 @@ async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) 
     if !own.is_relative(&other.side) {
         return None;
     }
-    if other.gossip.is_some() {
-        other = Meeting::relaying(own.clone()).send(replica, &peer).await.unwrap_or(other);
-    }
+    other = Meeting::relaying(own.clone()).send(replica, &peer).await.unwrap_or(other);
     let condition = match (other.is_fenced, other.side.has_leader) {
         (true, _) => "has stopped serving",
         _ if other.side.is_waiting() => "waits for `keep`",
@@ -337,9 +335,7 @@ async fn spread_fences(replica: &Replica) {
 
 /// Returns whether the server now knows all that it can.
 async fn inform(replica: &Replica, peer: &Peer, own: &Side) -> Option<bool> {
-    let Some(other) = Meeting::relaying(own.clone()).send(replica, peer).await else {
-        return Some(meeting::ask(replica, peer).await?.gossip.is_none());
-    };
+    let other = Meeting::relaying(own.clone()).send(replica, peer).await?;
     let is_same_cluster = other.side.history.cluster() == own.history.cluster();
     Meeting::relaying(other.side).hold(replica).await.ok().map(|_| is_same_cluster)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use raft::repair::plan::{Report, Response};
+use raft::internals::repair::plan::{Report, Response};
 use raft::{ServerAddress, ServerId};
 use serde_json::Value;
 use tokio::net::TcpStream;

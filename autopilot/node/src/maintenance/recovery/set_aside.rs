@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use raft::EntryId;
 use raft::core::SnapshotMeta;
 
@@ -64,7 +64,7 @@ pub(crate) fn before_restore(
             return;
         }
         let fill = |directory: &Path| {
-            let mut state = files::unlinked(directory)?;
+            let mut state = tempfile::tempfile_in(directory)?;
             machine.snapshot()(&mut state)?;
             let meta = SnapshotMeta { last, size: state.stream_position()?, ..SnapshotMeta::default() };
             state.rewind()?;

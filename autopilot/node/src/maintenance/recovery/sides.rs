@@ -11,9 +11,10 @@ use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Repl
 use axum::http::Method;
 use futures_util::future::join_all;
 use raft::fence::{Fence, Reason, Side};
-use raft::repair::agreement::is_quorum;
-use raft::repair::plan::Action;
-use raft::repair::{Failure, PATIENCE_MAX};
+use raft::internals::Repairs;
+use raft::internals::repair::agreement::is_quorum;
+use raft::internals::repair::plan::Action;
+use raft::internals::repair::{Failure, PATIENCE_MAX};
 use raft::{Configuration, EntryId, Metrics, RepairError, Server, Suffrage};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,7 +25,6 @@ use super::other_sides::describe_split;
 use super::report;
 use crate::cluster::peer_client::Peer;
 use crate::cluster::status::Status;
-use crate::compat::maintenance as compat;
 use crate::maintenance::repair::download::Download;
 use crate::maintenance::repair::events::Repair;
 use crate::maintenance::repair::handle::Request;
@@ -113,11 +113,7 @@ impl Recoverer {
         let peers = others.filter_map(|it| report::peer(&self.replica, &it.id, Some(&it.address)));
         let mut servers = self.ask_all(peers.collect()).await;
         let own = self.side().await?;
-        servers.retain(|(_, it)| {
-            it.members.cluster() == members.cluster()
-                && !own.is_relative(&it.side)
-                && (it.gossip.is_some() || !it.is_fenced)
-        });
+        servers.retain(|(_, it)| it.members.cluster() == members.cluster() && !own.is_relative(&it.side));
         Ok(servers)
     }
 
@@ -156,14 +152,6 @@ impl Recoverer {
         let mut plan = KeepPlan::default();
         plan.node.clone_from(&self.replica.config.node_name);
         for (peer, other) in &others {
-            let is_by_history = other.members.cluster() == own.history.cluster() && !has_conflict(&metrics);
-            let obeys = other.gossip.is_some() && (!is_by_history || compat::knows_choices(&other.side));
-            if !obeys && !other.is_fenced {
-                return Err(refused(&format!(
-                    "{} runs an earlier release; upgrade or stop it first",
-                    other.name
-                )));
-            }
             let change = if other.is_fenced { "stays fenced" } else { "stops serving" };
             let split = describe_split(&plan.node, &own, other);
             plan.warnings
@@ -317,9 +305,7 @@ impl Recoverer {
         self.events.report_as(Repair::ChangedSides, &by, &text);
         // Gossip refuses the join until it has learned the new cluster id.
         let announce = async {
-            while let Some(gossip) = source.gossip
-                && replica.cluster.members.join(&gossip.to_string()).await.is_err()
-            {
+            while replica.cluster.members.join(&source.gossip.to_string()).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
         };
@@ -330,7 +316,8 @@ impl Recoverer {
     async fn replace_data(&self, download: &Download, expected: EntryId) -> Result<(), Failure> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let store = async |meta, state| Ok(self.replica.raft.rejoin(expected, meta, state).await);
+            let store =
+                async |meta, state| Ok(Repairs(&self.replica.raft).rejoin(expected, meta, state).await);
             match download.run(SnapshotKind::Current, store).await? {
                 Err(RepairError::Busy) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 result => return Ok(result?),

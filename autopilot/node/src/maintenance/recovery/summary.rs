@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use autopilot_operator::api::repair::{LostServer, RecoveryPlan, Survivor};
-use raft::repair::plan::{self, Plan, Report, Response};
+use raft::internals::repair::plan::{self, Plan, Report, Response};
 use raft::{Relation, ServerId};
 
 /// The id of the result stays the same for as long as the plan does. So it leaves out the logs of a cluster with a

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use raft::repair::plan::Response;
+use raft::internals::repair::plan::Response;
 use raft::{ServerAddress, ServerId};
 
 use super::meeting;
@@ -19,7 +19,7 @@ async fn fetch_with_side(replica: &Replica, id: &ServerId, raft: Option<&ServerA
         report.side = replica.raft.side().await.ok();
     } else if let Some(peer) = peer(replica, id, raft) {
         // The side of a release without meetings is made up from its report, and counts every entry as committed.
-        report.side = meeting::ask(replica, &peer).await.filter(|it| it.gossip.is_some()).map(|it| it.side);
+        report.side = meeting::ask(replica, &peer).await.map(|it| it.side);
     }
     response
 }

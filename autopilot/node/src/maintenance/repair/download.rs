@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use raft::core::SnapshotMeta;
-use raft::repair::Failure;
+use raft::internals::repair::Failure;
 use raft::{ClusterId, EntryId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -135,7 +135,7 @@ pub(crate) async fn report_step_downs(replica: Arc<Replica>, events: Events) {
 pub(crate) async fn deliver(replica: Arc<Replica>, mut events: mpsc::Receiver<Event>) {
     while let Some(Event { repair, by, text }) = events.recv().await {
         let (kind, code) = repair.codes();
-        let [id, by, text] = [replica.cluster.id.as_str(), &by, &text].map(|value| encode(value, ""));
+        let [id, by, text] = [replica.cluster.id.as_str(), &by, &text].map(encode);
         let query = format!("kind={kind}&code={code}&id={id}&by={by}&text={text}");
         // A quarantined leader cannot store the event, so its successor must get it.
         let mut metrics = replica.raft.status_changes();

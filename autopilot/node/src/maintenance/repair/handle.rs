@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
-use raft::repair::{Builds, Repair, Verdict};
+use raft::internals::repair::{Builds, Repair, Verdict};
 use raft::{LogIndex, Raft};
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -1,4 +1,4 @@
-//! Repairs damaged files and diverged state. `raft::repair` makes the decisions, and `task` drives it.
+//! Repairs damaged files and diverged state. `raft::internals::repair` makes the decisions, and `task` drives it.
 //!
 //! `scrub` finds damage while the server runs, and `rejoin` repairs what it finds at its start. `verify` compares the
 //! replicas, and `rebuild` replaces a state that differs. File checks and rebuilds cannot be paused. The operator's side is in

@@ -14,7 +14,8 @@ use std::time::Duration;
 use autopilot_operator::http::{Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 use raft::fence::Side;
-use raft::repair::{Failure, RebuildPlan, RebuildStep, Rejoin};
+use raft::internals::Repairs;
+use raft::internals::repair::{Failure, RebuildPlan, RebuildStep, Rejoin};
 use raft::{Role, ServerId};
 use tokio::sync::OnceCell;
 
@@ -58,7 +59,7 @@ pub(super) async fn run(
         match step {
             RebuildStep::SaveOldState => _ = evidence.get_or_init(|| old_state::save(replica)).await,
             RebuildStep::Barrier => barrier().await?,
-            RebuildStep::Pause => rebuild = Some(raft.begin_rebuild().await?),
+            RebuildStep::Pause => rebuild = Some(Repairs(raft).begin_rebuild().await?),
             RebuildStep::WaitForSource => tokio::time::sleep(COMMIT_DELAY).await,
         }
     }

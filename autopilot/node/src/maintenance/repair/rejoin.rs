@@ -23,7 +23,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::core::SnapshotMeta;
-use raft::repair::{Failure, Rejoin, RejoinAttempts, RejoinStep, Remains};
+use raft::internals::repair::{Failure, Rejoin, RejoinAttempts, RejoinStep, Remains};
 use raft::storage::{DataDirectory, LogOptions, SnapshotStore, StorageError};
 use raft::{ClusterId, ServerId, StartError, Time};
 use tokio::time::Instant;
@@ -220,7 +220,7 @@ fn replace_all(
 /// Describes damage without the advice to repair it manually.
 pub(crate) fn describe(damage: &StorageError) -> String {
     match damage {
-        StorageError::Corrupt { path, offset, detail } => {
+        StorageError::Corrupt { path, offset, detail } | StorageError::ShortLog { path, offset, detail } => {
             format!("{path} is corrupt at byte {offset}: {detail}")
         }
         other => other.to_string(),

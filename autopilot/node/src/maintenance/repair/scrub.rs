@@ -12,7 +12,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft::storage::{Scrubber, StorageError, StoredFile, StoredKind};
+use raft::internals::Repairs;
+use raft::internals::{Scrubber, StoredFile, StoredKind};
+use raft::storage::StorageError;
 use raft::{Observation, RepairError};
 use tokio_util::sync::CancellationToken;
 
@@ -172,18 +174,18 @@ async fn rewrite(Replica { raft, budget, .. }: &Replica, file: Option<StoredFile
         Some((StoredKind::Snapshot, path)) => {
             // The size is an estimate, so the snapshot may fit anyway.
             let _ = budget.make_room_for_own().await;
-            raft.retake_snapshot().await.map_err(io::Error::other)?;
+            Repairs(raft).retake_snapshot().await.map_err(io::Error::other)?;
             files::unblock(move || remove_snapshot(&path)).await?;
         }
-        Some((StoredKind::Checkpoint, path)) => match raft.compact_to_checkpoint().await {
+        Some((StoredKind::Checkpoint, path)) => match Repairs(raft).compact_to_checkpoint().await {
             // A snapshot supersedes it.
             Err(RepairError::Refused(_)) => {
-                raft.retake_snapshot().await.map_err(io::Error::other)?;
+                Repairs(raft).retake_snapshot().await.map_err(io::Error::other)?;
                 files::unblock(move || fs::remove_file(path)).await?;
             }
             stored => stored.map_err(io::Error::other)?,
         },
-        _ => raft.rewrite_log().await.map_err(io::Error::other)?,
+        _ => Repairs(raft).rewrite_log().await.map_err(io::Error::other)?,
     }
     Ok(())
 }

@@ -21,9 +21,7 @@ pub(super) fn advice(data_dir: &Path) -> String {
 
 /// Adds the advice to an error about a short log.
 pub(crate) fn advise(error: &mut StorageError, data_dir: &Path) {
-    if error.is_short_log()
-        && let StorageError::Corrupt { detail, .. } = error
-    {
+    if let StorageError::ShortLog { detail, .. } = error {
         *detail = format!("{detail} ({})", advice(data_dir));
     }
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use autopilot::Supervisor;
 use autopilot::overrides::Actor;
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use futures_util::FutureExt;
-use raft::repair::{Change, Effect, Failure, MemberCondition, Record, Repair, Verdict, View};
+use raft::internals::Repairs;
+use raft::internals::repair::{Change, Effect, Failure, MemberCondition, Record, Repair, Verdict, View};
 use raft::{EntryId, Role, ServerId};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -18,7 +19,6 @@ use super::verify::Verifier;
 use super::{rebuild, record};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
-use crate::compat::maintenance as compat;
 use crate::system::files;
 use crate::system::ticks;
 
@@ -113,7 +113,7 @@ fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
             .configuration
             .cluster()
             .zip(metrics.superseded_by)
-            .map(compat::fence_for_rollback),
+            .filter(|(own, other)| other.generations_after(*own) >= Some(0)),
         digest_pause: replica.progress.pauses.digest.get(),
         digest_scan: replica.progress.pauses.digest_scan.get(),
         blocked: is_blocked.then(|| others.collect()),
@@ -146,7 +146,7 @@ impl Task {
         match effect {
             Effect::Quarantine(quarantined) => {
                 self.evidence = Arc::default();
-                replica.raft.set_quarantined(quarantined).await;
+                Repairs(&replica.raft).set_quarantined(quarantined).await;
                 replica.progress.changed.notify_waiters();
             }
             Effect::Store(record) => store(&replica, record).await,

@@ -32,7 +32,7 @@ use axum::http::Method;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::digest::{Digest, Verdict};
-use raft::repair::{self, Builds, Comparison};
+use raft::internals::repair::{self, Builds, Comparison};
 use raft::{Configuration, DigestError, LogIndex, Role, ServerId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,6 @@ use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::{fetch, fetch_all};
-use crate::compat::maintenance as compat;
 use crate::system::notes;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
@@ -343,6 +342,7 @@ impl Verifier {
         }
         let unavailable = |text: &str| NoDigest::Unavailable(text.to_owned());
         let peer = self.replica.cluster.live_peer(id).ok_or_else(|| unavailable("it is down"))?;
+        // Release 0.1.6 describes a failure only if it is asked to.
         let path = format!("{DIGEST_PATH}?at={index}&failure");
         let response = peers.call::<(ServerId, _)>(cluster_of(raft), &peer, Method::GET, &path, &()).await;
         let (build_id, state) = match response {
@@ -351,13 +351,15 @@ impl Verifier {
             Ok((_, DigestResponse::Failed { failure })) => {
                 return Err(NoDigest::Failed(format!("{} responds: {failure}", peer.http)));
             }
-            Err(text) if compat::is_digest_failure(&text) => return Err(NoDigest::Failed(text)),
             Err(text) => return Err(NoDigest::Unavailable(text)),
         };
         // The report must be newer than the digest, because the state may just have been copied.
         let digest = Digest::new(build_id, state);
         Ok(match fetch(&self.replica.cluster, id).await {
-            Some(report) => (digest.copied(!report.is_independent || report.is_quarantined), report.builds),
+            Some(report) => (
+                digest.copied(!report.is_independent || report.is_quarantined),
+                report.builds.unwrap_or_default(),
+            ),
             None => (digest.copied(true), Builds { has_changed: true, ..Builds::default() }),
         })
     }
@@ -481,9 +483,7 @@ impl Verifier {
                 call.params.number("at")?.ok_or_else(|| ApiError::BadRequest("Missing at".to_owned()))?;
             let response = match verifier.own_digest(LogIndex(index)).await {
                 Ok((build_id, state)) => DigestResponse::Digest(build_id, state),
-                Err(NoDigest::Failed(failure)) if call.params.flag("failure") => {
-                    DigestResponse::Failed { failure }
-                }
+                Err(NoDigest::Failed(failure)) => DigestResponse::Failed { failure },
                 Err(error) => return Err(ApiError::Unavailable(error.to_string())),
             };
             Ok(Reply::json(&call, &(&verifier.replica.cluster.id, response)))

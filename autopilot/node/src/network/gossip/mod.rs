@@ -36,7 +36,7 @@ pub(crate) use encryption::{Key, KeyError, Keyring, PlaintextMode};
 use peer_file::KnownPeer;
 use swim::{Gossip, Request, Subscriptions};
 
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use futures_util::FutureExt as _;
 
 use crate::network::address::bind_advice;
@@ -139,10 +139,6 @@ pub struct Members {
     id: Arc<str>,
     datacenter: Arc<str>,
 }
-
-// Released programs may rely on these. A panic cannot leave a value behind a lock half changed.
-impl std::panic::UnwindSafe for Members {}
-impl std::panic::RefUnwindSafe for Members {}
 
 /// A bound socket that is not gossiping yet, so its port can go into the profile.
 #[derive(Debug)]
@@ -279,11 +275,6 @@ impl Members {
     #[must_use]
     pub fn cluster_of(&self, id: &str) -> Option<ClusterId> {
         self.published.clusters.borrow().get(id).copied().flatten()
-    }
-
-    /// Returns whether a server advertises its cluster id or its lack of one, or `None` if it is not in the member list.
-    pub(crate) fn advertises_cluster(&self, id: &str) -> Option<bool> {
-        self.member(id).map(|_| self.published.clusters.borrow().contains_key(id))
     }
 
     /// Returns the last known HTTP address for this Raft id and address, even if gossip no longer lists the server.

@@ -19,8 +19,6 @@ use ring::digest::{SHA256, digest};
 use super::certificates::{LOCALHOST, SERVER_NAME};
 use super::chain::{self, Usage};
 
-pub use crate::compat::deprecated::ca::*;
-
 /// File names of the CA certificate and key.
 const CA_FILES: [&str; 2] = ["ca.pem", "ca-key.pem"];
 /// CA validity: longer than any certificate it signs.

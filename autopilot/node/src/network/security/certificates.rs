@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use autopilot::input::{self, Kind};
 use parking_lot::Mutex;
 use raft::ServerId;
 use raft::transport::tls::rustls::client::verify_server_name;
@@ -14,6 +13,7 @@ use raft::transport::tls::rustls::pki_types::{CertificateDer, ServerName};
 use raft::transport::tls::rustls::server::ParsedCertificate;
 use raft::transport::tls::rustls::{self, RootCertStore, ServerConfig};
 use raft::transport::tls::{MutualTls, Revocation, TlsError, read_certificates, read_key, server_ids};
+use raft_files::Kind;
 use ring::digest::{Context, SHA256};
 use tokio::sync::watch;
 
@@ -68,8 +68,8 @@ impl TlsConfig {
         let mut hash = Context::new(&SHA256);
         for file in [&self.cert, &self.key, &self.ca] {
             // Loading reports a file that is unreadable or absurdly large.
-            if !input::is_stream(file) {
-                hash.update(&input::read(file, Kind::Pem).unwrap_or_default());
+            if !raft_files::is_stream(file) {
+                hash.update(&raft_files::read(file, Kind::Pem).unwrap_or_default());
             }
         }
         hash.finish().as_ref().to_vec()
@@ -230,7 +230,7 @@ fn setting_error(key: &'static str, error: &dyn std::fmt::Display) -> SettingErr
 
 /// Rejects a secret file that is accessible to all local users.
 pub(crate) fn reject_world_accessible(key: &'static str, path: &Path) -> Result<(), SettingError> {
-    input::check_private(path).map_err(|error| setting_error(key, &error))
+    raft_files::check_private(path).map_err(|error| setting_error(key, &error))
 }
 
 /// Checks that the certificate identifies this server to peers. The caller puts "the certificate in FILE" before the

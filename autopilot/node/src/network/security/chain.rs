@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use autopilot_operator::clock::date_of_unix_ms;
+use autopilot_operator::internals::date_of_unix_ms;
 use raft::transport::tls::crypto_provider;
 use raft::transport::tls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use raft::transport::tls::rustls::pki_types::{CertificateDer, UnixTime};

@@ -1,6 +1,7 @@
 //! The cluster key, from which a server gets TLS on both TCP ports, and its gossip key.
 
-use raft::transport::tls::{ClusterKey, Keys, Plaintext};
+use raft::internals::Keys;
+use raft::transport::tls::{ClusterKey, Plaintext};
 
 use crate::network::gossip::{Key, KeyError, Keyring, PlaintextMode};
 

@@ -53,7 +53,7 @@ impl Security {
         Self {
             certificates: None,
             raft_certificates: None,
-            keyring: Keyring::without_keys(Vec::new()),
+            keyring: raft::internals::keyring_without_keys(Vec::new()),
             hosts: None,
             tokens: Sender::new(Arc::new(tokens)),
             limits: Limits::new(limits),

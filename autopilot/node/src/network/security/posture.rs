@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use autopilot::health::Enforcement;
+use raft::internals::current_keys;
 use raft::transport::tls::Plaintext;
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +74,7 @@ impl Posture {
         Self::new(
             tls.as_ref().map(|tls| &tls.config),
             security.raft_certificates.is_some(),
-            security.keyring.current().plaintext(),
+            current_keys(&security.keyring).plaintext(),
             &security.tokens(),
             gossip,
         )

@@ -133,7 +133,7 @@ fn prefix_mistake(prefix: &str) -> Option<&'static str> {
         Some("begins with a slash, but the key of /v1/kv/app/port is app/port")
     } else if prefix.contains([',', ';']) || prefix.trim().contains("/ ") {
         Some("is one prefix, not a list; write each as a string of its own")
-    } else if autopilot_operator::typed::plain(prefix) != prefix {
+    } else if autopilot_operator::internals::plain(prefix) != prefix {
         Some("has whitespace or quotes around it, which a key would need too")
     } else {
         None
@@ -150,8 +150,9 @@ impl Tokens {
         {
             for prefix in permissions.read.iter().chain(&permissions.write) {
                 let warning = |mistake| format!("the prefix {prefix:?} of the token {name:?} {mistake}");
-                warnings
-                    .extend(prefix_mistake(prefix).map(|mistake| autopilot::redact::text(&warning(mistake))));
+                warnings.extend(
+                    prefix_mistake(prefix).map(|mistake| raft_files::redact::text(&warning(mistake))),
+                );
             }
         }
         warnings

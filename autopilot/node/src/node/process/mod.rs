@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 pub use self::go_flags::go_flags;
 pub use self::logging::Log;
 use self::reload_socket::ReloadSocket;
-use crate::compat::node as compat;
+use crate::config::AgentConfig;
 use crate::config::application::Application;
 use crate::config::{ConfigError, Layer, Setup, SetupArgs, redact_usage_error};
 use crate::node::Node;
@@ -136,7 +136,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     fn check_data_dir(&self, args: &Args, setup: Setup) -> Result<Setup, ConfigError> {
         let chosen = &setup.config.data_dir;
         if args.setup.agent.settings.data_dir.is_none() && *chosen == self.spec.setup.config.data_dir {
-            compat::check_builder_data_dir(&self.spec.application.name, chosen)?;
+            check_builder_data_dir(&self.spec.application.name, chosen)?;
         }
         Ok(setup)
     }
@@ -243,4 +243,22 @@ fn stdin_closed() -> oneshot::Receiver<()> {
         drop(open);
     });
     closed
+}
+
+/// In release 0.1.0, `Builder::run` ignored the builder's data directory, so the data may be in the default one. A
+/// server must not start empty next to its own data.
+fn check_builder_data_dir(application: &str, chosen: &std::path::Path) -> Result<(), ConfigError> {
+    let default = AgentConfig::default().data_dir;
+    let holds_data = |path: &std::path::Path| {
+        Application::owner(path, false).ok().flatten().as_deref() == Some(application)
+    };
+    if holds_data(&default) && !holds_data(chosen) {
+        let message = format!(
+            "the program sets {}, but its data is in {}; move the data, or choose with --data-dir",
+            chosen.display(),
+            default.display()
+        );
+        return Err(ConfigError::Value { key: "data_dir", message });
+    }
+    Ok(())
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft::internals::current_keys;
 use raft::transport::tls::Revocation;
 use raft::transport::tls::rustls::client::verify_server_name;
 use raft::transport::tls::rustls::server::ParsedCertificate;
@@ -34,11 +35,11 @@ pub(super) enum Accepted {
 /// Sets up a connection. Cancelling closes it.
 pub(super) async fn open(stream: TcpStream, from: IpAddr, security: &Security) -> io::Result<Accepted> {
     let mut first = [0];
-    if security.certificates.is_some() || security.keyring.current().plaintext().is_some() {
+    if security.certificates.is_some() || current_keys(&security.keyring).plaintext().is_some() {
         stream.peek(&mut first).await?;
     }
     // A reload may have changed the keys during the wait.
-    let keys = security.keyring.current();
+    let keys = current_keys(&security.keyring);
     if first[0] != HANDSHAKE {
         let is_accepted = match &security.certificates {
             Some(certificates) => certificates.current().config.optional,

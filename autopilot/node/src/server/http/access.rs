@@ -12,7 +12,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use autopilot_operator::http::{Access, ApiError, Call, NOT_APPLIED, Permission, Reply, is_rebinding_safe};
+use autopilot_operator::http::{Access, ApiError, Call, Permission, Reply};
+use autopilot_operator::internals::{NOT_APPLIED, is_rebinding_safe};
 use axum::http::{HeaderMap, StatusCode, header};
 
 use crate::network::headers::{CLIENT, CLUSTER, HOPS, SERVER_TOKEN};

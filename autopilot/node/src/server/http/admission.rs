@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot_operator::http::{ApiError, Call, Reply, SMALL_BYTES};
+use autopilot_operator::http::{ApiError, Call, Reply};
+use autopilot_operator::internals::SMALL_BYTES;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::response::Response;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{self, Access, ApiError, Call, Endpoint, Gateway, Permission, Place, Reply};
+use autopilot_operator::internals::{not_found, run_on};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::Method;
@@ -65,13 +66,13 @@ impl NodeGateway {
         endpoints.push(self.watches.indexes.clone());
         let gateway = Arc::new(self);
         let router = http::router(endpoints, &gateway).merge(autopilot_operator::web_ui());
-        let Some((app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
+        let Some((app_routes, runtime)) = app_routes else { return router.fallback(not_found) };
         router.fallback(async move |request: Request| {
             let mut call = Call::of_head(&request)?;
             admit(&gateway.security, &mut call, Permission::Resources(path_access))?;
             let serve = |request: Request| {
                 let mut routes = app_routes.clone();
-                http::run_on(&runtime, async move { routes.call(request).await.into_response() })
+                run_on(&runtime, async move { routes.call(request).await.into_response() })
             };
             gateway.admission().route(call, request, serve).await
         })

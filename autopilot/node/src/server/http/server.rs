@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use autopilot_operator::http::{NOT_APPLIED, Reply};
+use autopilot_operator::http::Reply;
+use autopilot_operator::internals::NOT_APPLIED;
 use axum::Router;
 use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};

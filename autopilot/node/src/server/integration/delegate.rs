@@ -15,7 +15,7 @@ use autopilot::{
     ApplicationError, ApplicationIntegration, Config, KnownServer, NodeStatus, Promoter, ServerAddress,
     ServerId,
 };
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use autopilot_operator::settings::{ByRules, META_ZONE};
 use bytes::Bytes;
 use promoter_plugins::ReadReplicas;

@@ -20,7 +20,6 @@ use super::termination;
 use crate::cluster::disk_guard::DiskGuard;
 use crate::cluster::membership::{Membership, many_voters};
 use crate::cluster::read;
-use crate::compat::cluster::policy_support;
 use crate::maintenance::conditions::Conditions;
 use crate::maintenance::repair::verify::Verifier;
 use crate::network::gossip::Liveness;
@@ -63,14 +62,7 @@ impl Host for NodeHost {
         policy: Policy,
         index: u64,
     ) -> Result<bool, ApiError> {
-        let control = &self.membership.replica.control;
-        if !policy.is_default()
-            && control.state().policy.is_none()
-            && let Some(incompatibility) = policy_support::policy_incompatibility(&self.membership.replica)
-        {
-            return Err(ApiError::Conflict(incompatibility));
-        }
-        Ok(control.configure(settings, policy, index).await?)
+        Ok(self.membership.replica.control.configure(settings, policy, index).await?)
     }
 
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {

@@ -8,7 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
-use autopilot_operator::clock::unix_ms;
+use autopilot_operator::internals::unix_ms;
 use raft::storage::{FileSystem, StdFileSystem};
 
 use super::volume;

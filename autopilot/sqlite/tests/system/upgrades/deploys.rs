@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot_node::Node;
-use autopilot_node::testing::support::wait_until;
+use autopilot_node::internals::support::wait_until;
 
 use super::builds::{Build, CAREFUL, CORRECTED, OLD, ONLY_OLD};
 use super::results::{make_leader, read, write};

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use autopilot_node::internals::support::{tolerate_load, wait_until};
 use autopilot_node::testing::TestCluster;
-use autopilot_node::testing::support::{tolerate_load, wait_until};
 use autopilot_node::{Node, OnDisk};
 use autopilot_sqlite::Sqlite;
 use futures_util::future::{BoxFuture, FutureExt, join_all};

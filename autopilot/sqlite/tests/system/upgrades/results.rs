@@ -1,7 +1,7 @@
 //! What a server does about a result that another build has decided.
 
 use autopilot_node::Node;
-use autopilot_node::testing::support::wait_until;
+use autopilot_node::internals::support::wait_until;
 
 use super::builds::{Build, CAREFUL, CORRECTED, EXPENSIVE, INVALID, OLD, THRIFTY};
 use super::{InFile, InSqlite, Server, wait_for_status};

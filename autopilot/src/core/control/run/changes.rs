@@ -8,7 +8,6 @@ use crate::model::{Actor, Change, ClusterError, EventKind, Overrides, Performed,
 
 impl Run {
     /// Records the engine's response to a change, and returns the kind of its event.
-    #[doc(hidden)]
     pub fn record_outcome(
         &mut self,
         permit: &Permit,
@@ -46,10 +45,10 @@ impl Run {
             Change::Add { id, is_member, .. } => {
                 // It has restarted at another address, or the hold dates from its leave. Any other stop is still to come.
                 let has_restarted = *is_member && !self.stop_holds.lasts_until_expiry(id);
-                if has_restarted || self.history().tombstones.get(id).is_some_and(|it| !it.is_reversible()) {
+                if has_restarted || self.history.tombstones.get(id).is_some_and(|it| !it.is_reversible()) {
                     overrides.release_stop_hold(id);
                 }
-                match self.history_mut().readmitted(id) && !is_member {
+                match self.history.readmitted(id) && !is_member {
                     true => EventKind::Readmitted,
                     false => EventKind::Added,
                 }
@@ -70,7 +69,7 @@ impl Run {
                 .map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status }),
             _ => details.why,
         };
-        self.memory.performed(step, &Performed { why: cause, ..*details });
+        self.history.performed(step, &Performed { why: cause, ..*details });
         if let Step::Remove { id, .. } = step {
             self.give_up_vote_of(id);
         }
@@ -78,14 +77,14 @@ impl Run {
 
     /// Records a requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
-        self.history_mut().removed(id, was_voter, details);
+        self.history.removed(id, was_voter, details);
         self.give_up_vote_of(id);
     }
 
     /// A voter's demotion for silence leaves the stable size, because it may return. Its removal on request lowers it.
     fn give_up_vote_of(&mut self, id: &ServerId) {
-        if self.roster().0.get(id).is_some_and(|it| it.is_demoted) && !self.history().was_unresponsive(id) {
-            self.history_mut().lower_stable_size(1);
+        if self.roster().0.get(id).is_some_and(|it| it.is_demoted) && !self.history.was_unresponsive(id) {
+            self.history.lower_stable_size(1);
         }
     }
 

@@ -10,7 +10,6 @@ use super::parts::Carried;
 use crate::core::control::stop_holds::StopHolds;
 use crate::core::control::transfers::Transfers;
 use crate::core::control::unique_writes::recovered_as;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::model::{Config, Ledger, LedgerError, Overrides, Phase, ServerState, State, Tombstone};
 
@@ -87,7 +86,7 @@ impl Run {
     /// Creates the ledger for the next leader.
     #[must_use]
     pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
-        let mut history = self.history().clone();
+        let mut history = self.history.clone();
         self.storage.next_tombstone.iter().for_each(|tombstone| history.add_tombstone(tombstone.clone()));
         let mut ledger = Ledger::new(state, history, overrides, config, now)
             .with_transfers(self.transfers.times())
@@ -100,7 +99,7 @@ impl Run {
         ledger
     }
 
-    /// Imports the previous leader's ledger into this run, and into the inputs and evidence of its next round. The upper
+    /// Imports the previous leader's ledger into this run, and into the inputs of its next round. The upper
     /// bound of `age` decides whether the ledger is too old. The lower bound is subtracted from the remaining time of
     /// overrides and rate limits, so that none expires early.
     ///
@@ -118,16 +117,15 @@ impl Run {
         ledger: &Ledger,
         age: RangeInclusive<Duration>,
         inputs: &mut Inputs,
-        evidence: &mut Evidence,
     ) -> Result<Option<LedgerError>, LedgerError> {
-        let (takeover, promoter_memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
-        inputs.memory = takeover.memory;
-        inputs.hand = takeover.hand;
+        let takeover = ledger.take_over(inputs, *age.start(), *age.end())?;
+        let promoter_memory = takeover.promoter_memory.clone();
+        let refused = takeover.apply_to(inputs);
         self.transfers = Transfers::inherited(ledger.transfers(inputs.now, *age.start()));
         self.carry(Carried { settled_voters: ledger.stored.settled_voters, promoter_memory });
-        self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
+        self.stop_holds = StopHolds::import(&ledger.stored.held, &inputs.overrides);
         // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
-        let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
+        let elapsed = if refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
         let mut roster = ledger
             .roster(inputs.now, elapsed)
             .inherited(*age.end(), age.start().min(age.end()).saturating_sub(elapsed));
@@ -136,7 +134,7 @@ impl Run {
         }
         self.set_roster(roster);
         self.autoscaling.inherit(ledger.listings(inputs.now, *age.start().min(age.end())));
-        self.inform(&inputs.view.configuration, inputs.now, evidence);
-        Ok(takeover.refused)
+        self.inform(&inputs.view.configuration, inputs.now, &mut inputs.evidence);
+        Ok(refused)
     }
 }

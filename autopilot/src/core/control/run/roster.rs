@@ -5,7 +5,6 @@ use raft_types::{Configuration, ServerId, Time};
 use super::Run;
 use crate::core::autoscaling::tracked::Tracked;
 use crate::core::control::round::Round;
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::model::{Actor, Capacity, CapacityConfig, Finding, Machine, Overrides, Roster, RosterEntry, Slot};
 use crate::notes;
@@ -28,21 +27,15 @@ impl Run {
 
     /// Records where each server is in its life cycle after this round. Returns the capacity, if this server is a leader
     /// with a quorum.
-    pub fn track(
-        &mut self,
-        inputs: &Inputs,
-        evidence: &Evidence,
-        round: &Round,
-        required: &Requirements,
-    ) -> Option<Capacity> {
+    pub fn track(&mut self, inputs: &Inputs, round: &Round, required: &Requirements) -> Option<Capacity> {
         let (Round { state, plan, .. }, view) = (round, &inputs.view);
         let replicating = state.servers.values().filter(|it| it.is_healthy_voter() || it.is_unready_voter());
         let leads = view.leads_in(self.term) && replicating.count() >= state.quorum;
-        if !leads || inputs.overrides_load_error().is_some() || !state.is_health_known() {
+        if !leads || inputs.overrides_load_error.is_some() || !state.is_health_known() {
             return None;
         }
         let (settings, config) = (&self.settings(), self.capacity_config());
-        let round = &Tracked { inputs, evidence, settings, state, plan, required, config };
+        let round = &Tracked { inputs, settings, state, plan, required, config };
         let (roster, autoscaling) = (&mut self.members.roster, &mut self.autoscaling);
         let before = (roster.marks(), autoscaling.listings().marks());
         let is_absent = |id| roster.0.get(id).is_some_and(|it| it.absent_since.is_some());
@@ -77,15 +70,14 @@ impl Run {
 
     /// Does all that must follow a round: [`Run::track`], [`Run::decided`] and [`Run::end_holds`]. Returns the capacity,
     /// and the servers whose holds have ended.
-    #[doc(hidden)]
     pub fn conclude(
         &mut self,
-        (inputs, evidence): (&Inputs, &Evidence),
+        inputs: &Inputs,
         round: &mut Round,
         required: &Requirements,
         overrides: &mut Overrides,
     ) -> (Option<Capacity>, Vec<ServerId>) {
-        let capacity = self.track(inputs, evidence, round, required);
+        let capacity = self.track(inputs, round, required);
         self.decided(round);
         let ended = self.end_holds(overrides, &round.state);
         // The reconciliation stores the ledger.
@@ -129,7 +121,7 @@ impl Run {
     pub fn dismiss(&mut self, id: &ServerId, by: &Actor) -> bool {
         let may_return = self.roster().removed().any(|entry| entry.machine.id == *id);
         self.members.roster.forget(id);
-        self.history_mut().dismissed(id, by) || may_return
+        self.history.dismissed(id, by) || may_return
     }
 
     /// Returns whether something is lost at a failover unless the ledger is stored. A leader that removes dead servers
@@ -141,7 +133,7 @@ impl Run {
         removes_servers
             || !overrides.is_empty()
             || !self.carried.promoter_memory.is_empty()
-            || !self.history().tombstones.is_empty()
+            || !self.history.tombstones.is_empty()
     }
 
     /// Returns the findings for an engine that cannot call removed servers.

@@ -89,7 +89,7 @@ impl Run {
     #[must_use]
     pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
         self.config()
-            .is_some_and(|config| returning::needs_early_reconcile(self.history(), config, state, now))
+            .is_some_and(|config| returning::needs_early_reconcile(&self.history, config, state, now))
     }
 
     /// Makes the next update a reconcile if the leader should transfer leadership because it is unhealthy.
@@ -104,7 +104,7 @@ impl Run {
     #[must_use]
     pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
         let wake = self.schedule.wake.as_ref().filter(|_| self.may_wake())?;
-        wake.next_update(Latest { state, plan, overrides, history: &self.memory })
+        wake.next_update(Latest { state, plan, overrides, history: &self.history })
     }
 
     /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a step
@@ -113,7 +113,7 @@ impl Run {
     pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
         let may_wake = self.may_wake();
         let Some(wake) = &mut self.schedule.wake else { return };
-        let latest = Latest { state, plan, overrides, history: &self.memory };
+        let latest = Latest { state, plan, overrides, history: &self.history };
         if wake.begin_update(latest, now) && may_wake {
             self.schedule.next_reconcile = now;
         } else if self.moves_votes && wake.awaits_restart(latest) {

@@ -18,7 +18,7 @@ fn gathered(situation: &Situation) -> Gathered {
         capabilities: Capabilities::default(),
         fetched: None,
         witnesses: BTreeMap::new(),
-        hand: Overrides::default(),
+        overrides: Overrides::default(),
         reconciliation_enabled: true,
     }
 }
@@ -26,8 +26,8 @@ fn gathered(situation: &Situation) -> Gathered {
 fn run_round(run: &mut Run, situation: &Situation, now: Time) -> Round {
     let known = situation.inputs.known.servers.values().cloned().collect();
     run.record_responses(now, Some(Some(Config::default())), Ok(known));
-    let round = Round::run(&run.inputs(now, Mode::Reconcile, gathered(situation)), &StablePromoter);
-    run.memory = round.memory.clone();
+    let round = Round::decide(&run.observe(now, Mode::Reconcile, gathered(situation)), &StablePromoter);
+    run.history = round.history.clone();
     round
 }
 
@@ -49,7 +49,7 @@ fn failing_steps_do_not_starve_others() {
     let situation = Situation::new("a").nonvoter("b").nonvoter("c").nonvoter("d");
     let mut now = Time::ZERO + SECOND * 7_200;
     let mut run = run_at(now);
-    run.memory = situation.inputs.memory.clone();
+    run.history = situation.inputs.history.clone();
     let error = ClusterError::Unavailable { reason: String::from("no response") };
     for _ in 0..6 {
         let step = run_round(&mut run, &situation, now).plan.step.unwrap().step;
@@ -59,8 +59,8 @@ fn failing_steps_do_not_starve_others() {
         run.failed(now, &step, &error);
         for _ in 0..5 {
             now = now + SECOND * 2;
-            run.inputs(now, Mode::Watch, gathered(&situation));
-            run.memory = situation.inputs.memory.clone();
+            run.observe(now, Mode::Watch, gathered(&situation));
+            run.history = situation.inputs.history.clone();
         }
     }
     panic!("d was never chosen: {:?}", run.cool_downs);

@@ -27,14 +27,14 @@ fn run_with_links(attempts: &[(&str, bool)]) -> Run {
 #[test]
 fn only_a_leader_with_measurements_compares_servers() {
     let follower = cluster(3, 0).with(|it| it.view.is_leader = false);
-    assert_eq!(observe(&mut run_with_latencies(10), &follower).1, Evidence::default());
-    assert_eq!(observe(&mut run_in(&cluster(3, 0)), &cluster(3, 0)).1, Evidence::default());
+    assert_eq!(observe(&mut run_with_latencies(10), &follower).evidence, Evidence::default());
+    assert_eq!(observe(&mut run_in(&cluster(3, 0)), &cluster(3, 0)).evidence, Evidence::default());
 }
 
 #[test]
 fn outlier_needs_more_than_four_typical_commits_and_fifty_milliseconds() {
     for (sync, outlier_for) in [(210, None), (211, Some(Duration::ZERO))] {
-        let latencies = observe(&mut run_with_latencies(sync), &cluster(3, 0)).1.latencies;
+        let latencies = observe(&mut run_with_latencies(sync), &cluster(3, 0)).evidence.latencies;
         assert_eq!(latencies[&id("n2")].commit_time, Some(MS * 50));
         assert_eq!(latencies[&id("n3")].outlier_for, outlier_for);
     }
@@ -47,7 +47,7 @@ fn entries_in_flight_follow_the_write_rate_of_two_windows() {
     for (written, expected) in [(0, [0, 0]), (2_000, [60, 3_540]), (0, [60, 3_540]), (0, [0, 0])] {
         situation.inputs.now = situation.inputs.now + SECOND * 2;
         situation.inputs.view.last.index.0 += written;
-        let evidence = observe(&mut run, &situation).1;
+        let evidence = observe(&mut run, &situation).evidence;
         assert_eq!(["n2", "n3"].map(|it| evidence.in_flight(&id(it))), expected);
     }
 }
@@ -63,7 +63,7 @@ fn probe_measures_sync_times_if_the_engine_does_not() {
     probe.observe(NOW + MS, view);
     run.probed(&probe);
     view.stats.retain(|id, _| id.as_str() == "n2");
-    let evidence = observe(&mut run, &situation).1;
+    let evidence = observe(&mut run, &situation).evidence;
     assert_eq!(["n1", "n2", "n3"].map(|it| evidence.latency(&id(it)).sync_time), [Some(MS), Some(MS), None]);
 }
 
@@ -73,7 +73,7 @@ fn link_is_broken_only_if_its_target_runs() {
         let mut run = run_with_links(attempts);
         let situation = silent(cluster(4, 0), "n3", silence_ms);
         observe(&mut run, &situation);
-        observe(&mut run, &situation.with(|it| it.now = NOW + SECOND * 4)).1
+        observe(&mut run, &situation.with(|it| it.now = NOW + SECOND * 4)).evidence
     };
     let is_broken = |it: &Evidence, from| it.broken_links.contains(&(id(from), id("n3")));
     let unreachable = |it: &Evidence, from| it.latencies[&id(from)].unreachable;
@@ -99,8 +99,8 @@ fn link_is_broken_only_if_its_target_runs() {
 fn followers_testify_about_failed_servers_if_witnesses_are_required() {
     let mut run = run_with_links(&[("n1", false), ("n2", false), ("n4", true)]);
     let situation = cluster(4, 0).failed("n3").status("n1", NodeStatus::Failed);
-    assert!(observe(&mut run, &situation).0.witnesses.is_empty());
-    let inputs = observe(&mut run, &situation.config(|it| it.health.witnesses = 1)).0;
+    assert!(observe(&mut run, &situation).witnesses.is_empty());
+    let inputs = observe(&mut run, &situation.config(|it| it.health.witnesses = 1));
     assert_eq!(inputs.witnesses, [(id("n3"), Witnesses { dead: 1, alive: 1 })].into());
 }
 
@@ -108,6 +108,6 @@ fn followers_testify_about_failed_servers_if_witnesses_are_required() {
 fn failed_server_progresses_only_if_its_log_grows() {
     let situation = cluster(3, 0).status("n2", NodeStatus::Failed).status("n3", NodeStatus::Failed);
     let mut run = run_in(&situation);
-    let evidence = observe(&mut run, &situation.with(|it| stats(it, "n3").last_index.0 += 1)).1;
+    let evidence = observe(&mut run, &situation.with(|it| stats(it, "n3").last_index.0 += 1)).evidence;
     assert_eq!(evidence.progressing, [id("n3")].into());
 }

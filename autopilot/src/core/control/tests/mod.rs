@@ -52,7 +52,7 @@ fn silent(situation: Situation, server: &str, millis: u32) -> Situation {
 }
 
 fn held(situation: Situation, server: &str) -> Situation {
-    situation.with(|it| _ = it.hand.leaving.insert(id(server), it.now + Overrides::LEAVING))
+    situation.with(|it| _ = it.overrides.leaving.insert(id(server), it.now + Overrides::LEAVING))
 }
 
 /// The details of a step that autopilot took against a silent server.
@@ -71,14 +71,18 @@ fn deferring(action: Action, reason: Reason) -> Plan {
 pub(crate) fn run_in(situation: &Situation) -> Run {
     let mut run = Run::new(Term(3), NOW - SECOND * 10, SECOND * 2, SECOND * 10).with_fast_repair(true);
     observe(&mut run, situation);
-    run.memory = situation.inputs.memory.clone();
+    run.history = situation.inputs.history.clone();
     run
 }
 
-fn observe(run: &mut Run, situation: &Situation) -> (Inputs, Evidence) {
-    let Inputs { now, config, known, view, capabilities, hand, reconciliation_enabled, mode, .. } =
+fn observe(run: &mut Run, situation: &Situation) -> Inputs {
+    let Inputs { now, config, known, view, capabilities, overrides, reconciliation_enabled, mode, .. } =
         situation.inputs.clone();
     run.record_responses(now, Some(config), Ok(known.servers.into_values().collect()));
     let (fetched, witnesses) = (None, BTreeMap::new());
-    run.observe(now, mode, Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled })
+    run.observe(
+        now,
+        mode,
+        Gathered { view, capabilities, fetched, witnesses, overrides, reconciliation_enabled },
+    )
 }

@@ -74,21 +74,21 @@ fn replay_carries_only_its_own_differences_into_the_next_record() {
             (Replay::default(), Record { inputs: cluster(3, 1).inputs, step: None });
         let config = |it: &Config| Config { min_quorum, ..it.clone() };
         let _ = replay.decide(&record, config, &Restless);
-        record.inputs.memory = cluster(3, 1).round(&StablePromoter).memory;
+        record.inputs.history = cluster(3, 1).round(&StablePromoter).history;
         record.inputs.now = NOW + SECOND * 4;
         between(&mut record.inputs);
         let mut memory = PromoterMemory::default();
         memory.set("sum", recorded_sum);
-        let evidence = Evidence { promoter_memory: memory.entries, ..Evidence::default() };
-        replay.decide_with(&record, Some(&evidence), config, &Restless).differs()
+        record.inputs.evidence.promoter_memory = memory.entries;
+        replay.decide(&record, config, &Restless).differs()
     };
     assert!(promotes_in_second_round(1, 0, |_| ()));
-    assert!(!promotes_in_second_round(1, 0, |it| it.memory.first_state_at = None), "the run has restarted");
+    assert!(!promotes_in_second_round(1, 0, |it| it.history.first_state_at = None), "the run has restarted");
     assert!(promotes_in_second_round(0, 2, |_| ()));
     let n4_misses_a_probe = |it: &mut Inputs| {
         it.view.last.index.0 += 1;
         it.view.stats.values_mut().take(3).for_each(|it| it.last_index.0 += 1);
-        it.memory.servers.get_mut(&id("n4")).unwrap().progress_at = Some(NOW);
+        it.history.servers.get_mut(&id("n4")).unwrap().progress_at = Some(NOW);
     };
     assert!(!promotes_in_second_round(0, 2, n4_misses_a_probe));
 }

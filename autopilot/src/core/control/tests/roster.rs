@@ -121,7 +121,7 @@ impl Fleet {
 
     /// Removes the server for silence.
     fn remove(self, server: &str) -> Self {
-        self.inputs(|it| it.memory.removed(&id(server), false, &for_silence(it.now))).vanish(server)
+        self.inputs(|it| it.history.removed(&id(server), false, &for_silence(it.now))).vanish(server)
     }
 
     /// Removes the server without a tombstone.
@@ -160,9 +160,8 @@ impl Fleet {
 
     fn tracked<T>(&self, read: impl FnOnce(&Tracked<'_>) -> T) -> T {
         let Self { situation: Situation { inputs }, state, plan, required, config, .. } = self;
-        let evidence = &Evidence::embedded_in(inputs);
-        let settings = &Settings::of(inputs, evidence);
-        read(&Tracked { inputs, evidence, settings, state, plan, required, config: *config })
+        let settings = &Settings::of(inputs);
+        read(&Tracked { inputs, settings, state, plan, required, config: *config })
     }
 
     /// The wanted size, the missing and the terminable servers, and the findings.
@@ -321,7 +320,7 @@ fn running_server_is_terminable_only_if_nothing_may_need_it() {
     assert_eq!(one_wanted.advice(), "size 3, surplus n5, surplus-servers");
     let kept = [
         spare().with(|it| it.state.configuration_committed = false),
-        spare().with(|it| _ = it.state.details.insert(State::VOTERS_WANTED.into(), "3".into())),
+        spare().with(|it| it.state.voters_wanted = Some(3)),
         spare().with(|it| it.config.wanted_servers = None),
         spare().boot("n6"),
         spare().hold("n4"),
@@ -472,7 +471,7 @@ fn recovery_marks_the_dropped_servers_that_were_not_replaced() {
 fn removed_servers_are_called_in_rotation_by_a_leader() {
     let names: Vec<_> = (10..27).map(|number| format!("a{number}")).collect();
     let fleet = names.iter().fold(three(), |it, name| it.boot(name).remove(name));
-    let Inputs { view, hand, .. } = fleet.situation.inputs.clone();
+    let Inputs { view, overrides: hand, .. } = fleet.situation.inputs.clone();
     let mut run = fleet.run();
     for first in ["a10", "a26", "a25"] {
         let calls = run.next_calls(&view.configuration, &hand, NOW);
@@ -496,7 +495,7 @@ fn ledger_is_outdated_by_what_the_next_leader_must_know_at_once() {
         let mut run = fleet.run();
         run.stored(NOW - SECOND * seconds_ago);
         let (inputs, round) = (&fleet.situation.inputs, fleet.situation.round(&StablePromoter));
-        run.track(inputs, &Evidence::embedded_in(inputs), &round, &fleet.required);
+        run.track(inputs, &round, &fleet.required);
         run.is_ledger_outdated(&round.state)
     };
     let standby = || fleet(3, &["n4"]).round(|it| it.healthy_for("n4", SECOND * 15));

@@ -34,7 +34,7 @@ fn first_round_waits_for_the_view_the_state_machine_and_the_voters() {
 fn faulty_leader_and_returned_server_bring_an_update_forward() {
     let faulty = || cluster(3, 0).report("n1", MemberReport::not_ready("hung"));
     let returned =
-        cluster(2, 1).recovered("n3").with(|it| it.memory.removed(&id("n3"), true, &for_silence(NOW)));
+        cluster(2, 1).recovered("n3").with(|it| it.history.removed(&id("n3"), true, &for_silence(NOW)));
     for (situation, plan, expected) in [
         (faulty(), deferring(Action::Transfer, Reason::NextRound), Some((MS * 5, Trigger::Repair))),
         (faulty(), deferring(Action::Transfer, Reason::NoSuccessor), None),
@@ -55,11 +55,11 @@ fn extra_update_comes_when_a_doubt_or_a_wait_ends() {
     let failed = |it: Situation, millis| silent(it.failed("n3").healthy_for("n3", MS), "n3", millis);
     let joining = |seconds| {
         let situation = cluster(3, 1).failed("n4").healthy_for("n4", SECOND * seconds);
-        situation.with(|it| it.memory.servers.get_mut(&id("n4")).unwrap().proven = false)
+        situation.with(|it| it.history.servers.get_mut(&id("n4")).unwrap().proven = false)
     };
     let sampled = |situation: Situation, millis: u32| {
         situation.with(|it| {
-            let history = it.memory.servers.get_mut(&id("n3")).unwrap();
+            let history = it.history.servers.get_mut(&id("n3")).unwrap();
             (history.samples, history.sampled_at) = (1, Some(NOW - MS * millis));
         })
     };
@@ -83,7 +83,7 @@ fn extra_update_comes_when_a_doubt_or_a_wait_ends() {
     ];
     for (row, (situation, delay)) in cases.into_iter().enumerate() {
         let (mut run, mut round) = (run_in(&situation), situation.round(&StablePromoter));
-        let (plan, overrides) = (&Plan::default(), situation.inputs.overrides());
+        let (plan, overrides) = (&Plan::default(), &situation.inputs.overrides);
         run.decided(&mut round);
         assert_eq!(run.extra_update(&round.state, plan, overrides), delay.map(|it| NOW + it), "row {row}");
         run.check_repair(&round.state, plan, overrides, NOW + delay.unwrap_or_default());
@@ -117,7 +117,12 @@ fn approved_restart_postpones_reconciliation_for_one_and_a_half_intervals() {
         (down_for(14), Mode::Reconcile),
     ] {
         let mut run = run_in(&situation);
-        run.check_repair(&situation.state(&StablePromoter), &Plan::default(), &situation.inputs.hand, NOW);
+        run.check_repair(
+            &situation.state(&StablePromoter),
+            &Plan::default(),
+            &situation.inputs.overrides,
+            NOW,
+        );
         assert_eq!([run.mode(NOW), run.mode(NOW + SECOND * 2)], [mode, Mode::Reconcile]);
     }
 }
@@ -132,7 +137,7 @@ fn periodic_probe_may_be_half_an_update_early() {
 fn end_of_a_hold_must_be_stored() {
     let up = held(cluster(3, 0), "n3");
     let down = up.clone().failed("n3").status("n3", NodeStatus::Alive);
-    let (mut run, mut overrides) = (run_in(&up), up.inputs.hand.clone());
+    let (mut run, mut overrides) = (run_in(&up), up.inputs.overrides.clone());
     let ended = [&up, &down, &up].map(|it| run.end_holds(&mut overrides, &it.state(&StablePromoter)));
     assert_eq!((ended, run.has_unstored_promise()), ([vec![], vec![], vec![id("n3")]], true));
 }
@@ -146,14 +151,14 @@ fn optional_transfers_count_for_twenty_minutes() {
         let planned = PlannedStep { step: Step::Transfer { id: id("n2") }, reason };
         run.count_optional_transfer(&planned, NOW + SECOND * second);
     }
-    assert_eq!(observe(&mut run, &cluster(3, 0)).1.transfers, [NOW + SECOND, NOW + SECOND * 1_200]);
+    assert_eq!(observe(&mut run, &cluster(3, 0)).evidence.transfers, [NOW + SECOND, NOW + SECOND * 1_200]);
 }
 
 #[test]
 fn timers_restart_after_more_than_three_update_intervals() {
     for (gap, restarts) in [(6_000, false), (6_001, true)] {
-        let mut run = run_in(&cluster(3, 0).with(|it| it.memory.last_state_at = Some(NOW - MS * gap)));
-        assert_eq!(observe(&mut run, &cluster(3, 0)).0.memory.first_state_at.is_none(), restarts);
+        let mut run = run_in(&cluster(3, 0).with(|it| it.history.last_state_at = Some(NOW - MS * gap)));
+        assert_eq!(observe(&mut run, &cluster(3, 0)).history.first_state_at.is_none(), restarts);
     }
 }
 
@@ -164,7 +169,7 @@ fn demotion_and_removal_of_a_server_count_once() {
         run.removed(&id("n5"), true, &for_silence(NOW));
         run.performed(&Step::Demote { id: id("n4") }, &for_silence(NOW));
         run.removed(&id("n4"), false, &for_silence(NOW));
-        assert_eq!(run.memory.removals, [NOW, NOW]);
+        assert_eq!(run.history.removals, [NOW, NOW]);
     }
 }
 
@@ -173,7 +178,7 @@ fn cool_down_that_has_just_ended_prolongs_no_other() {
     let (mut run, error) = (run_in(&cluster(3, 0)), ClusterError::Unsupported { what: "demote" });
     run.failed(NOW - SECOND * 20, &Step::Demote { id: id("n2") }, &error);
     run.failed(NOW, &Step::Demote { id: id("n3") }, &error);
-    assert_eq!(observe(&mut run, &cluster(3, 0)).0.cool_downs[0].until, NOW + SECOND * 20);
+    assert_eq!(observe(&mut run, &cluster(3, 0)).cool_downs[0].until, NOW + SECOND * 20);
 }
 
 #[test]
@@ -182,7 +187,7 @@ fn first_capacity_needs_this_term_and_a_committed_configuration() {
         let mut inputs = cluster(3, 0).inputs;
         (inputs.view.term, inputs.view.configuration_committed) = (Term(term), is_committed);
         let (mut run, round) = (run_in(&cluster(3, 0)), cluster(3, 0).round(&StablePromoter));
-        let capacity = run.track(&inputs, &Evidence::default(), &round, &Requirements::default());
+        let capacity = run.track(&inputs, &round, &Requirements::default());
         assert_eq!(capacity.is_some(), is_known);
     }
 }

@@ -172,10 +172,8 @@ impl FailedVoters<'_> {
         self.safety.check_demotion(voter)?;
         self.safety.check_min_quorum(voter, remaining)?;
         let (PromoterInput { config, state, .. }, evidence) = (*self.input, self.safety.evidence);
-        limits::check_budget_after(self.inputs, evidence, config, state, earlier)?;
+        limits::check_budget_after(self.inputs, config, state, earlier)?;
         let origin = origin.or_replacement(voter, state, evidence);
-        origin.check(Check::RateLimits, || {
-            limits::check_demotion_rate(self.inputs, evidence, config, state, voter)
-        })
+        origin.check(Check::RateLimits, || limits::check_demotion_rate(self.inputs, config, state, voter))
     }
 }

@@ -11,8 +11,8 @@ use super::super::{BUFFER_RETAINED_MAX, CALLS_MAX, Context, write_and_flush};
 use super::{CloseReason, RequestReader, WRITE_BYTES};
 use crate::core::Peer;
 use crate::transport::CallHandler;
+use crate::transport::codec::calls::CallFrame;
 use crate::transport::layer::WriteHalf;
-use crate::transport::wire::calls::CallFrame;
 
 /// A response, with the permit that counts its call until it is written.
 type Completed = (CallFrame, OwnedSemaphorePermit);

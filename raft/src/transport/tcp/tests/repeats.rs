@@ -3,7 +3,7 @@
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::transport::wire::{AppendEntriesResponse, Header, Limits, ResponseBody};
+use crate::transport::codec::{AppendEntriesResponse, Header, Limits, ResponseBody};
 
 const HEARTBEAT: Request = Request::Heartbeat { term: Term(3), features: Features::OURS };
 

@@ -3,8 +3,8 @@
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::transport::codec::RequestFrame;
 use crate::transport::convert;
-use crate::transport::wire::RequestFrame;
 
 #[tokio::test]
 async fn resumable_snapshot_is_sent_from_requested_offset() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft::core::SnapshotMeta;
-use raft::repair::plan::Report;
+use raft::internals::repair::plan::Report;
 use raft::storage::{DataDirectory, FileLog, FileSnapshots, LogOptions, StorageError};
 use raft::testing::MemoryFileSystem;
 use raft::transport::MemoryNetwork;

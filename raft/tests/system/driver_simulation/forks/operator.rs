@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 
 use raft::fence::{Contact, Fence};
+use raft::internals::Repairs;
+use raft::internals::repair::plan::{self, Action, Response};
 use raft::recovery::{detach_cluster, recover_cluster};
-use raft::repair::plan::{self, Action, Response};
 use raft::{ClusterId, Configuration, Raft, Server, ServerId};
 use rand::RngExt;
 
@@ -85,12 +86,13 @@ impl World {
             let (host, raft) = find(&survivor.id)?;
             match action {
                 Action::Bootstrap(members) => {
-                    self.change_data(host, power, None, raft.recover(survivor.last, members)).await?;
+                    self.change_data(host, power, None, Repairs(&raft).recover(survivor.last, members))
+                        .await?;
                     self.count(host, "recovered");
                 }
                 Action::Join { source, is_initial_member, .. } => {
                     let (meta, state) = fetch(&find(&source)?.1, !is_initial_member).await?;
-                    let join = raft.join_recovered(
+                    let join = Repairs(&raft).join_recovered(
                         survivor.last,
                         meta,
                         Cursor::new(state.clone()),
@@ -110,7 +112,8 @@ impl World {
         let metrics = raft.current_metrics();
         if metrics.conflict.is_some() && metrics.fence.as_ref().is_none_or(Fence::is_within_cluster) {
             self.truth.has_recovered = true;
-            soon(raft.recover(metrics.last, Configuration::new(vec![self.hosts[host].as_voter()]))).await?;
+            soon(Repairs(&raft).recover(metrics.last, Configuration::new(vec![self.hosts[host].as_voter()])))
+                .await?;
         }
         let (mut servers, mut sides) = (self.reachable(host), Vec::new());
         for (_, other) in &servers {
@@ -139,7 +142,7 @@ impl World {
         }
         let leader = leaders.swap_remove(own.side_to_join(&sides)?);
         let (meta, state) = fetch(&leader, true).await?;
-        let rejoin = raft.rejoin(raft.current_metrics().last, meta, Cursor::new(state.clone()));
+        let rejoin = Repairs(&raft).rejoin(raft.current_metrics().last, meta, Cursor::new(state.clone()));
         let done = self.change_data(host, power, Some(&state), rejoin).await;
         if done.is_none() && self.raft(host).is_none() {
             self.count(host, "rejoin interrupted");
@@ -165,7 +168,7 @@ impl World {
         let leader = self.leader(host, cluster(&raft)).filter(|leader| leader.id() != raft.id())?;
         // A verification comes first, which only a server that follows this leader takes part in.
         soon(raft.digest(soon(leader.request_digests()).await?.index)).await?;
-        let rebuild = soon(raft.begin_rebuild()).await?;
+        let rebuild = soon(Repairs(&raft).begin_rebuild()).await?;
         soon(leader.barrier()).await?;
         let (meta, state) = fetch(&leader, true).await?;
         self.change_data(host, Power::MayFail, None, rebuild.finish(meta.last, Cursor::new(state))).await?;

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use autopilot::core::{DryRunPlan, Evidence, Mode, RoundBuffers};
+use autopilot::core::Mode;
 use autopilot::core::{Inputs, Round};
 use autopilot::membership::{Configuration, Suffrage};
 use autopilot::overrides::Actor;
+use autopilot::plan::DryRunPlan;
 use autopilot::plan::PlannedStep;
 use autopilot::{Config, NodeStatus, Promoter, Reason, Server, ServerId, State, Step};
 use raft::Time;
@@ -180,7 +181,7 @@ impl Decision<'_> {
     fn check_healthy_voters_stay(&self) -> Verdict {
         let subject = self.removed_id().unwrap_or_else(|| self.id());
         let healthy = self.checks.observations.is_healthy(subject);
-        let drained = &self.inputs.overrides().drained;
+        let drained = &self.inputs.overrides.drained;
         let is_drain = match self.step() {
             Step::Transfer { .. } => drained.contains_key(&self.inputs.view.id),
             step => step.demoted_or_removed().is_some_and(|id| drained.contains_key(id)),
@@ -253,7 +254,7 @@ impl Decision<'_> {
     /// Whether autopilot demoted or removed this server earlier, and promoting it, alone or with other such servers, raises the
     /// failure tolerance.
     fn has_rejoined_and_is_needed(&self, id: &ServerId) -> bool {
-        let tombstones = &self.inputs.memory.tombstones;
+        let tombstones = &self.inputs.history.tombstones;
         let removed = |id: &ServerId| {
             tombstones.get(id).is_some_and(|tombstone| tombstone.by == Actor::AUTOPILOT)
                 || self.checks.observations.evidence.is_replaced(id)
@@ -448,13 +449,8 @@ fn check_reported_tolerance(checks: &TaskChecks, inputs: &Inputs, round: &Round)
 ///
 /// # Errors
 /// The results differ.
-pub fn check_determinism(
-    inputs: &Inputs,
-    evidence: &Evidence,
-    round: &Round,
-    promoter: &dyn Promoter,
-) -> NamedVerdict {
-    let run = |inputs| Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default());
+pub fn check_determinism(inputs: &Inputs, round: &Round, promoter: &dyn Promoter) -> NamedVerdict {
+    let run = |inputs| Round::decide(inputs, promoter);
     let rerun = run(inputs);
     let mut reordered_inputs = inputs.clone();
     let view = &mut reordered_inputs.view;
@@ -488,7 +484,7 @@ pub fn check_convergence(inputs: &Inputs, promoter: &dyn Promoter, steps_per_ser
         return Ok(());
     }
     let decisions: Vec<String> =
-        Round::run(inputs, promoter).plan.decisions.iter().map(ToString::to_string).collect();
+        Round::decide(inputs, promoter).plan.decisions.iter().map(ToString::to_string).collect();
     Err((
         "a7_convergence",
         format!("the dry run with {members} members does not converge: {dry_run} {decisions:?}"),

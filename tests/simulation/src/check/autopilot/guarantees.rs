@@ -113,7 +113,7 @@ fn violates(kind: &GuaranteeKind, inputs: &Inputs, step: &Step) -> bool {
         Step::Promote { .. } | Step::Transfer { .. } => None,
     };
     // A maintenance window does not protect a drained server, which must lose its vote.
-    let drained = |id: &ServerId| inputs.overrides().drained.contains_key(id);
+    let drained = |id: &ServerId| inputs.overrides.drained.contains_key(id);
     match kind {
         GuaranteeKind::Cordoned(id) | GuaranteeKind::Drained(id) => promoted == Some(id),
         GuaranteeKind::StopApproved(id) => {

@@ -38,10 +38,7 @@ pub fn update_suspension(checks: &mut TaskChecks, inputs: &Inputs, previous_roun
         let sample = checks.observations.members.get(id).and_then(|member| member.sample);
         sample.is_some_and(|(stats, at)| {
             let fresh = inputs.now.since(at) <= inputs.stats_age_max;
-            fresh
-                && stats.last_contact.is_some_and(|contact| {
-                    contact <= health_thresholds(inputs, &checks.observations.evidence, id).0
-                })
+            fresh && stats.last_contact.is_some_and(|contact| contact <= health_thresholds(inputs, id).0)
         })
     };
     let configuration = &inputs.view.configuration;

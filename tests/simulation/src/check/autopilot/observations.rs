@@ -69,7 +69,7 @@ impl Observations {
         let (previous, probe_wait) =
             (std::mem::take(&mut self.members), std::mem::take(&mut self.probe_wait));
         for server in inputs.view.configuration.all_servers() {
-            let mut member = observe_member(inputs, &self.evidence, previous.get(&server.id), &server.id);
+            let mut member = observe_member(inputs, previous.get(&server.id), &server.id);
             // A member that has just become unhealthy may have been so throughout the probe.
             if member.unhealthy_since == Some(inputs.now) && !gap {
                 member.unhealthy_since = Some(saturating_sub(inputs.now, probe_wait));
@@ -132,15 +132,14 @@ impl Observations {
     }
 }
 
-fn observe_member(inputs: &Inputs, evidence: &Evidence, previous: Option<&Member>, id: &ServerId) -> Member {
+fn observe_member(inputs: &Inputs, previous: Option<&Member>, id: &ServerId) -> Member {
     let is_leader = inputs.view.is_leader && inputs.view.id == *id;
     let sample = match measurement(inputs, id) {
         _ if is_leader => Some((leader_stats(inputs), inputs.now)),
         Some(stats) => Some((stats, inputs.now)),
         None => previous.and_then(|previous| previous.sample),
     };
-    let (bad_samples, sampled_at) =
-        push_sample(inputs, previous, is_bad_sample(inputs, evidence, id, sample));
+    let (bad_samples, sampled_at) = push_sample(inputs, previous, is_bad_sample(inputs, id, sample));
     let since = |holds: bool, since: Option<Time>| holds.then(|| since.unwrap_or(inputs.now));
     let healthy = is_healthy(inputs, id, sample, bad_samples);
     let contact = inputs.view.stats.get(id).and_then(|stats| stats.last_contact);
@@ -179,17 +178,17 @@ fn measurement(inputs: &Inputs, id: &ServerId) -> Option<ServerStats> {
 /// The health thresholds for the last contact and for trailing log entries, raised by the server's measured round trip
 /// and by its entries in flight.
 #[must_use]
-pub fn health_thresholds(inputs: &Inputs, evidence: &Evidence, id: &ServerId) -> (Duration, u64) {
+pub fn health_thresholds(inputs: &Inputs, id: &ServerId) -> (Duration, u64) {
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
     if uses_hashicorp_settings(inputs) {
         return (config.last_contact_threshold, config.max_trailing_logs);
     }
-    let latency = evidence.latency(id);
+    let latency = inputs.evidence.latency(id);
     let round_trip = latency.round_trip.or(latency.sync_time).unwrap_or_default();
     (
         config.last_contact_threshold + round_trip.min(Duration::from_millis(400)),
-        config.max_trailing_logs + evidence.in_flight(id),
+        config.max_trailing_logs + inputs.evidence.in_flight(id),
     )
 }
 
@@ -215,13 +214,8 @@ fn push_sample(inputs: &Inputs, previous: Option<&Member>, is_bad: bool) -> ([bo
 }
 
 /// Whether a measurement violates a health rule of `docs/design/autopilot.md`.
-fn is_bad_sample(
-    inputs: &Inputs,
-    evidence: &Evidence,
-    id: &ServerId,
-    sample: Option<(ServerStats, Time)>,
-) -> bool {
-    let (contact_limit, trailing_limit) = health_thresholds(inputs, evidence, id);
+fn is_bad_sample(inputs: &Inputs, id: &ServerId, sample: Option<(ServerStats, Time)>) -> bool {
+    let (contact_limit, trailing_limit) = health_thresholds(inputs, id);
     let Some((stats, _)) = sample else { return true };
     let in_contact = stats.last_contact.is_some_and(|contact| contact <= contact_limit);
     let last = inputs.view.last;

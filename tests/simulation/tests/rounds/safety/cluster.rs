@@ -82,7 +82,7 @@ impl<'a> Cluster<'a> {
                 Silent => situation.failed(name).status(name, NodeStatus::Alive),
                 Lagging => situation.with(|inputs| {
                     inputs.view.stats.get_mut(&id).unwrap().last_index = LogIndex(1);
-                    inputs.memory.servers.get_mut(&id).unwrap().healthy = false;
+                    inputs.history.servers.get_mut(&id).unwrap().healthy = false;
                 }),
                 Failed => situation.failed(name),
                 Left => situation.failed(name).status(name, NodeStatus::Left),

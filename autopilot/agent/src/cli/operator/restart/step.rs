@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use autopilot::internals::requests::StopAction;
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::{AutopilotState, Orders, RestartStatus, ServerState, Stop};
 use autopilot_operator::duration::short;
@@ -184,19 +185,21 @@ impl<'a> RollingRestart<'a> {
             return Err(AttemptError::Failed(reason.to_owned()));
         }
         let stop = self.safe_to_stop(id)?;
-        if stop.safe {
-            // This process may have been suspended for longer than a claim lasts.
-            self.claim(id)?;
-            return Ok(status.generation);
+        match StopAction::after(stop.reasons.iter().map(|it| it.code.as_str()), false) {
+            StopAction::Stop => {
+                // This process may have been suspended for longer than a claim lasts.
+                self.claim(id)?;
+                Ok(status.generation)
+            }
+            StopAction::TransferLeadership => {
+                let transfer = Request::new(Method::Post, "/operator/raft/transfer-leader")
+                    .parameter("by", Some(&self.args.by));
+                self.cluster.send(&transfer, None)?;
+                self.log("transferred leadership");
+                Err(AttemptError::Retry(String::new()))
+            }
+            StopAction::MakeRoom | StopAction::Wait => retry_because(&stop.reasons),
         }
-        if stop.reasons.iter().all(|reason| reason.code == "is-leader") {
-            let transfer = Request::new(Method::Post, "/operator/raft/transfer-leader")
-                .parameter("by", Some(&self.args.by));
-            self.cluster.send(&transfer, None)?;
-            self.log("transferred leadership");
-            return Err(AttemptError::Retry(String::new()));
-        }
-        retry_because(&stop.reasons)
     }
 
     /// Runs the user's restart command for a server, and renews the claim and the approval while it runs.

@@ -15,7 +15,6 @@ use raft::ServerId;
 use crate::cluster::formats;
 use crate::cluster::membership::departure::{LeaveError, Stage};
 use crate::cluster::membership::{Membership, leave};
-use crate::compat::cluster::policy_support;
 use crate::network::address;
 use crate::network::gossip::{Liveness, MemberView};
 
@@ -171,7 +170,7 @@ pub(super) fn is_alive(node: &str) -> ApiError {
 
 /// Gossip forgets a failed server when the others restart, but the leader does not.
 async fn remove_forgotten(membership: &Membership, node: &str, call: &Call) -> Result<Reply, ApiError> {
-    let query = format!("failed={}&by={}", encode(node, ""), encode(call.actor()?.as_str(), ""));
+    let query = format!("failed={}&by={}", encode(node), encode(call.actor()?.as_str()));
     let reply = membership.cluster.leader.call(Method::DELETE, "/v1/operator/raft/peer", &query).await;
     match reply {
         Ok(reply) if reply.status != StatusCode::NOT_FOUND => Ok(reply),
@@ -196,7 +195,7 @@ async fn confirm_removal(
     // On a stale configuration, the request could remove a member regardless of autopilot's limits.
     cluster.raft.linearizable_read().await?;
     if !is_member() {
-        let query = format!("id={}&by={}", encode(id.as_str(), ""), encode(call.actor()?.as_str(), ""));
+        let query = format!("id={}&by={}", encode(id.as_str()), encode(call.actor()?.as_str()));
         cluster.leader.call_ok(Method::DELETE, "/v1/operator/raft/peer", &query).await?;
     }
     Ok(())
@@ -228,11 +227,8 @@ pub(super) async fn readmit(
             "{id} is not alive; start it: a restarted server is readmitted automatically"
         ))
     })?;
-    // The server must be able to decode the log: both autopilot's entries and the application's data format.
-    if let Some(refusal) = policy_support::refusal(&membership.replica, &id)
-        .map(str::to_owned)
-        .or(formats::refusal(&membership.replica, &id).await)
-    {
+    // The server must be able to decode the log.
+    if let Some(refusal) = formats::refusal(&membership.replica, &id).await {
         return Err(ApiError::Conflict(refusal));
     }
     // Generation 0 clears the exclusion.

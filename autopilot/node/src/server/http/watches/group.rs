@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
-use autopilot_operator::http::{ApiError, Call, Reply, SMALL_BYTES, SharedReply};
+use autopilot_operator::http::{ApiError, Call, Reply};
+use autopilot_operator::internals::{SMALL_BYTES, SharedReply};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
