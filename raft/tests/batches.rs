@@ -1,7 +1,7 @@
 //! Proposing batches of commands with `propose_all`.
 
 use bytes::Bytes;
-use raft::{Config, ProposeError};
+use raft::{Config, Proposal, ProposeError, Term};
 
 use crate::support::{Cluster, RaftExt as _};
 
@@ -32,6 +32,24 @@ async fn oversized_command_is_excluded_from_batch() {
         assert_eq!(result.as_ref().err(), expected.as_ref(), "{n}");
     }
     assert_eq!(leader.commands(), ["0", "1", "3", "4", "5", "6", "8", "9", "10"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_keeps_extensions_and_ends_at_a_command_for_another_term() {
+    let cluster = Cluster::bootstrapped(&["a"], Config::default()).await;
+    let leader = cluster.leader().await;
+    let term = leader.raft.current_metrics().term;
+    let batch = [
+        Proposal::new("one").with_extensions("trace"),
+        Proposal::new("two").in_term(term),
+        Proposal::new("three").in_term(Term(term.0 + 1)),
+        Proposal::new("four"),
+    ];
+    let results = leader.raft.propose_all(batch).await;
+    let first = results[0].as_ref().unwrap().id.index;
+    assert_eq!(leader.raft.entry(first).await.unwrap().extensions, "trace");
+    assert!(results[2..].iter().all(|it| matches!(it, Err(ProposeError::NotLeader { .. }))), "{results:?}");
+    assert_eq!(leader.commands(), ["one", "two"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -174,9 +174,11 @@ impl Operator {
     pub fn with_names(&self, endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
         let context = Arc::clone(&self.0);
         let name = move |mut error| {
-            use ApiError::{Conflict, Failed, OutcomeUnknown, Unavailable};
+            use ApiError::{Conflict, Failed, OutcomeUnknown, Refused, Unavailable};
             // The other errors repeat the request, or list the ids of an ambiguous name.
-            if let Conflict(text) | Failed(text) | OutcomeUnknown(text) | Unavailable(text) = &mut error {
+            if let Conflict(text) | Failed(text) | OutcomeUnknown(text) | Refused(text) | Unavailable(text) =
+                &mut error
+            {
                 *text = target::names(&context).in_text(text);
             }
             error

@@ -60,6 +60,8 @@ fn labels(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn sections(text: &str) -> Result<Vec<(SectionKind, Vec<u8>)>, Problem> {
+    // A bundle has the byte order mark of each file that was appended.
+    let text = &text.replace('\u{feff}', "");
     // OpenSSL writes the parameters of a curve before its key.
     let expected = labels(text).filter(|label| !label.contains("PARAMETERS")).count();
     match PemObject::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
@@ -80,6 +82,7 @@ mod tests {
         let parameters = ONE.replace("CERTIFICATE", "EC PARAMETERS");
         for (text, expected) in [
             (format!("subject=ca\n{ONE}{parameters}{ONE}").replace('\n', "\r\n"), Ok(2)),
+            (format!("{ONE}\u{feff}{ONE}"), Ok(2)),
             (format!("{ONE}# {ONE}"), Ok(1)),
             (format!("{}{ONE}", ONE.trim_end()), Err(Problem::Malformed)),
             (format!("{ONE}  {ONE}"), Err(Problem::Malformed)),

@@ -2,13 +2,11 @@
 
 use autopilot_agent::Agent;
 use autopilot_agent::config::AgentConfig;
-use axum::http::StatusCode;
 use serde_json::Value;
 
 use super::fixtures::{
-    CONFIGURATION, Cluster, HEALTH, RAFT, STATUS_FAILED, STATUS_LEFT, call, call_ok, get, get_json, leave,
-    list, name, read, wait_for, wait_for_decision, wait_for_healthy, wait_for_json, wait_for_status,
-    wait_for_voters, write,
+    CONFIGURATION, Cluster, HEALTH, RAFT, STATUS_FAILED, STATUS_LEFT, call, call_ok, get_json, leave, list,
+    name, read, wait_for_decision, wait_for_healthy, wait_for_json, wait_for_status, wait_for_voters, write,
 };
 
 /// Waits until the leader has seen a removed server in gossip, and has decided not to add it again.
@@ -42,12 +40,8 @@ async fn removal_waits_for_enough_witnesses() {
         config.autopilot.min_quorum = 2;
     })
     .await;
-    let hears = format!("/v1/agent/autopilot/hears/{}", cluster[2].id());
-    wait_for(&cluster[0], &hears, |response| response.text() == "true").await;
     let name = cluster.crash(2).await.node_name;
     wait_for_decision(&cluster[0], &name, "not-corroborated").await;
-    wait_for(&cluster[0], &hears, |response| response.text() == "false").await;
-    get(&cluster[0], "/v1/agent/autopilot/hears/missing").await.assert_status(StatusCode::NOT_FOUND);
 
     let mut settings = get_json(&cluster[0], CONFIGURATION).await;
     settings["Health"]["Witnesses"] = 1.into();

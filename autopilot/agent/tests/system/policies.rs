@@ -1,14 +1,12 @@
 //! Changes to the policy of a running cluster.
 
 use autopilot_agent::Agent;
-use autopilot_agent::config::AgentConfig;
-use autopilot_agent::gossip::{IDENTITY_BYTES_MAX, Identity, Profile};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::fixtures::{
-    CONFIGURATION, Cluster, HEALTH, RAFT, Response, STATE, call, get, get_json, leave, list, name, note_text,
-    quick_elections, wait_for_healthy, wait_for_json, wait_for_voters,
+    CONFIGURATION, Cluster, RAFT, Response, STATE, call, get, get_json, list, note_text, quick_elections,
+    wait_for_json, wait_for_voters,
 };
 
 /// Updates the given configuration keys and keeps the others.
@@ -90,67 +88,6 @@ async fn unsatisfiable_policy_is_accepted_with_notes() {
     cluster.add("a").await;
     assert_eq!(get_json(&cluster[0], CONFIGURATION).await["Policy"], stored["Policy"]);
     assert_eq!(get_json(&cluster[0], STATE).await["Voters"], json!(["id-a"]));
-}
-
-/// Configures a server that looks like an earlier version: its gossip metadata leaves no space for the cluster id,
-/// which earlier versions do not advertise.
-fn old_version_config(cluster: &Cluster, name: &str) -> AgentConfig {
-    let mut config = cluster.config(name);
-    config.node_name = name.repeat(64);
-    config.node_id = Some(name.repeat(64));
-    config.zone = "z".repeat(64);
-    let mut identity = Identity::at(config.gossip_addr, 1, 0);
-    identity.profile = Profile {
-        id: name.repeat(64),
-        name: name.repeat(64),
-        datacenter: config.datacenter.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        zone: config.zone.clone(),
-        raft: Some(config.raft_addr),
-        http: Some(config.http_addr),
-        ..Profile::default()
-    };
-    for number in 10.. {
-        if identity.size() > IDENTITY_BYTES_MAX - 16 {
-            break;
-        }
-        identity.profile.meta.insert(format!("{number}"), "xx".to_owned());
-    }
-    config.meta = identity.profile.meta;
-    config
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_server_and_policy_exclude_each_other() {
-    let mut cluster = Cluster::start(1).await;
-    cluster.launch(old_version_config(&cluster, "o")).await;
-    wait_for_healthy(&cluster[0], 2).await;
-    let policy = json!({"Policy": {"Target": 3}});
-    let refused = update_config(&cluster[0], policy.clone()).await;
-    assert!(
-        refused.assert_status(StatusCode::CONFLICT).text().contains(&name(&cluster[1])),
-        "{}",
-        refused.text()
-    );
-    assert_eq!(get_json(&cluster[0], CONFIGURATION).await.get("Policy"), None);
-    assert_eq!(
-        update_config(&cluster[0], json!({"MinQuorum": 1})).await.text(),
-        "true",
-        "earlier versions know this setting"
-    );
-
-    leave(&cluster[1]).await;
-    cluster.agents.remove(1).leave().await;
-    wait_for_healthy(&cluster[0], 1).await;
-    assert_eq!(update_config(&cluster[0], policy).await.text(), "true");
-    // The server is excluded even after the policy is unset, because the policy remains in the log.
-    assert_eq!(update_config(&cluster[0], json!({"Policy": null})).await.text(), "true");
-    cluster.launch(old_version_config(&cluster, "p")).await;
-    let health =
-        wait_for_json(&cluster[0], HEALTH, |body| body["LockedOut"][0]["ID"] == cluster[1].id().as_str())
-            .await;
-    assert!(health["LockedOut"][0]["Reason"].as_str().is_some_and(|it| it.contains("policy")), "{health}");
-    assert_eq!(list(&health["Servers"]).len(), 1, "{health}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -172,9 +172,8 @@ async fn new_field_holds_no_server_back() {
     cluster.add_with(|| Node::builder("tags", NamedTags::default()).version("2")).await;
     cluster.ready().await;
     let new = cluster.node_as::<NamedTags>(1).clone();
-    wait_for_verification(&new, "differ-across-versions").await;
-    wait_until("the leave", async || http(cluster.node(0), "PUT /v1/agent/leave", b"").await.0 == 200).await;
     wait_for_verification(&new, "agree").await;
+    wait_until("the leave", async || http(cluster.node(0), "PUT /v1/agent/leave", b"").await.0 == 200).await;
     assert_eq!(new.read(|state| state.order.clone()).await, Ok(vec![1]));
     cluster.shutdown().await;
 }

@@ -250,7 +250,8 @@ impl Replicated for Doubling {
 
     fn apply(&mut self, _: Command) -> u64 {
         self.0 += 2;
-        self.0
+        // A server whose response differs would copy the state of the other.
+        self.0 / 2
     }
 }
 

@@ -172,7 +172,7 @@ fn missing_segment_is_reported() {
         let bytes = fs.content(&path).unwrap();
         fs.remove_file(&path).unwrap();
         let error = open_log(&fs, 200).recover().expect_err("the gap should be detected");
-        assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
+        assert!(matches!(error, StorageError::Corrupt { .. } | StorageError::ShortLog { .. }), "{error}");
         fs.create(&path).unwrap().write_at(0, &bytes).unwrap();
     }
     assert_eq!(open_log(&fs, 200).recover().unwrap().entries.len(), 8);

@@ -50,7 +50,7 @@ const NO_ETCD: &str = "the engine cannot be reached";
 const REPLAYED: &str = "rounds";
 const NOT_TEXT: &str = "not text|not a snapshot";
 /// What each parser says about text that is not meant for it.
-const OTHER_TEXT: &str = "no PEM section|not a snapshot|line 1|:1:|gossip key";
+const OTHER_TEXT: &str = "no PEM section|not a snapshot|line 1|:1:|32 bytes in base64";
 const UPDATED: &str = "Configuration updated";
 
 /// What the file holds, a valid one, a command with the file as `$1`, and what it prints once it has read the file.

@@ -21,10 +21,16 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns `None` if the server does not say.
 pub(crate) async fn is_outdated(cluster: &ClusterClient, id: &ServerId) -> Option<bool> {
-    match cluster.peers.get(cluster_of(&cluster.raft), &cluster.peer(id)?, PATH, TIMEOUT).await? {
-        (StatusCode::NOT_FOUND, _) => Some(true),
-        (StatusCode::OK, body) => {
-            let report: Report = serde_json::from_slice(&body).ok()?;
+    let (status, body) =
+        cluster.peers.get(cluster_of(&cluster.raft), &cluster.peer(id)?, PATH, TIMEOUT).await?;
+    judge_report(id, status, &body)
+}
+
+fn judge_report(id: &ServerId, status: StatusCode, body: &[u8]) -> Option<bool> {
+    match status {
+        StatusCode::NOT_FOUND => Some(true),
+        StatusCode::OK => {
+            let report: Report = serde_json::from_slice(body).ok()?;
             (report.id == *id).then_some(report.builds.is_none())
         }
         _ => None,
@@ -65,4 +71,30 @@ pub(crate) async fn run(cluster: &ClusterClient) {
 pub(crate) fn findings(cluster: &ClusterClient) -> Vec<Finding> {
     let finding = |id| Finding::new(notes::OUTDATED_RELEASE, format!("{} {OUTDATED}", cluster.name(id)));
     cluster.reports.outdated.lock().iter().map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::reports::report::Problems;
+
+    #[test]
+    fn only_the_servers_own_response_marks_it_as_outdated() {
+        let id = ServerId::from("n1");
+        let report = Report::new(id.clone(), "n1", <_>::default(), <_>::default(), Problems::default());
+        let current = serde_json::to_value(Report { builds: Some(<_>::default()), ..report }).unwrap();
+        let mut old = current.clone();
+        old.as_object_mut().unwrap().remove("builds");
+        let (current, old) = (current.to_string(), old.to_string());
+        for (asked, status, body, expected) in [
+            ("n1", StatusCode::OK, current.as_str(), Some(false)),
+            ("n1", StatusCode::OK, &old, Some(true)),
+            ("n1", StatusCode::NOT_FOUND, "", Some(true)),
+            ("n2", StatusCode::OK, &old, None),
+            ("n1", StatusCode::OK, "<html>", None),
+            ("n1", StatusCode::SERVICE_UNAVAILABLE, "", None),
+        ] {
+            assert_eq!(judge_report(&asked.into(), status, body.as_bytes()), expected, "{status} {body}");
+        }
+    }
 }
