@@ -38,6 +38,8 @@ struct Polled {
     /// `None` if it did not respond.
     report: Option<Arc<Report>>,
     for_autopilot: MemberReport,
+    /// When it last said that it is stopping.
+    told_stop_at: Option<Instant>,
 }
 
 impl Reports {
@@ -53,8 +55,14 @@ impl Reports {
     }
 
     pub(crate) fn record(&self, generation: u64, report: Report) {
-        let (id, for_autopilot) = (report.id.clone(), report.for_autopilot());
-        self.members.lock().insert(id, Polled { generation, report: Some(Arc::new(report)), for_autopilot });
+        let (mut members, id, mut for_autopilot) =
+            (self.members.lock(), report.id.clone(), report.for_autopilot());
+        let told_stop_at =
+            members.get(&id).filter(|it| it.generation == generation).and_then(|it| it.told_stop_at);
+        // The member may have written this report before it began to stop.
+        for_autopilot.is_stopping |= told_stop_at.is_some_and(|at| at.elapsed() < TIMEOUT);
+        members
+            .insert(id, Polled { generation, report: Some(Arc::new(report)), for_autopilot, told_stop_at });
     }
 
     /// Records that the member did not respond. If it could not serve, that holds until it restarts or reports
@@ -73,14 +81,18 @@ impl Reports {
             for_autopilot.low_disk_space = low_disk_space;
         }
         for_autopilot.security = security;
-        members.insert(id, Polled { generation, report: None, for_autopilot });
+        members.insert(id, Polled { generation, report: None, for_autopilot, told_stop_at: None });
     }
 
-    /// Records that this process of a member has begun to stop. A member that is not polled yet says it again.
+    /// Records that this process of a member has begun to stop.
     pub(crate) fn record_stop(&self, id: &ServerId, generation: u64) {
-        if let Some(polled) = self.members.lock().get_mut(id).filter(|it| it.generation == generation) {
-            polled.for_autopilot.is_stopping = true;
-        }
+        let mut members = self.members.lock();
+        let previous = members.remove(id).filter(|it| it.generation == generation);
+        let (report, mut for_autopilot) =
+            previous.map(|it| (it.report, it.for_autopilot)).unwrap_or_default();
+        for_autopilot.is_stopping = true;
+        let told_stop_at = Some(Instant::now());
+        members.insert(id.clone(), Polled { generation, report, for_autopilot, told_stop_at });
     }
 
     pub(crate) fn retain(&self, is_member: impl Fn(&ServerId) -> bool) {
@@ -142,5 +154,28 @@ mod tests {
 
         reports.record_failure(id.clone(), 2, BTreeMap::new());
         assert_eq!(reports.for_autopilot()[&id], MemberReport::default());
+    }
+
+    #[test]
+    fn stop_is_kept_before_the_first_poll_and_against_an_earlier_report() {
+        let (reports, id) = (Reports::default(), ServerId::from("n2"));
+        let report = || {
+            Report::new(
+                id.clone(),
+                "n2",
+                MemberReport::default(),
+                BackupStatus::default(),
+                Problems::default(),
+            )
+        };
+        let is_stopping = || reports.for_autopilot().get(&id).is_some_and(|it| it.is_stopping);
+        reports.record_stop(&id, 1);
+        assert!(is_stopping());
+        // A time in the future has not elapsed, however slowly the test runs.
+        reports.members.lock().get_mut(&id).unwrap().told_stop_at = Some(Instant::now() + TIMEOUT * 1_000);
+        reports.record(1, report());
+        assert!(is_stopping());
+        reports.record(2, report());
+        assert!(!is_stopping(), "it has restarted");
     }
 }
